@@ -48,7 +48,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     (
         "cmd/machine",
         "machine",
-        &["api", "apiserver", "client", "host", "input", "netdata", "node", "reporting", "store"],
+        &["api", "apiserver", "client", "host", "input", "netdata", "node", "reporting", "runtime", "store"],
     ),
     ("cmd/admin-client", "admin-client", &["api", "client", "input", "reporting", "tls-verify"]),
     (

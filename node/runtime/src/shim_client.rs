@@ -62,7 +62,7 @@ impl ShimConnection {
     /// Returns the next message, or `None` at EOF.
     pub async fn next(&mut self) -> io::Result<Option<ShimResponse>> {
         loop {
-            if let Some(response) = self.frames.next()? {
+            if let Some(response) = self.frames.next_message()? {
                 return Ok(Some(response));
             }
             let (socket, frames) = (&self.socket, &mut self.frames);

@@ -24,14 +24,13 @@ mod volume;
 use std::path::{Path, PathBuf};
 
 use client::object;
+use host::paths::{KubeletDirs, PODS_DIR, component};
 use k8s_openapi::api::core::v1::Pod;
 use tonic::Code;
 use utils::with_causes;
 
 use self::records::RECORD_FILE;
 #[cfg(test)]
-use host::paths::{KubeletDirs, PODS_DIR, component};
-
 pub use self::records::{PodVolume, VolumeRecord};
 pub use self::{
     drivers::{Driver, Drivers},

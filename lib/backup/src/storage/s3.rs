@@ -150,7 +150,7 @@ impl S3 {
             let digest = hash(&content);
             if path.filename() == Some(digest.to_hex().as_str())
                 || previous == Some(digest)
-                || etag.trim_matches('"').eq_ignore_ascii_case(&format!("{:x}", Md5::digest(&content)))
+                || etag.trim_matches('"').eq_ignore_ascii_case(&hex::encode(Md5::digest(&content)))
             {
                 return Ok(content);
             }

@@ -55,7 +55,7 @@ impl FrameReader {
     }
 
     /// The next whole frame.
-    pub fn next<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
+    pub fn next_message<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
         let Some(head) = self.bytes.first_chunk::<4>() else { return Ok(None) };
         let length = u32::from_be_bytes(*head) as usize;
         if length > MAX_FRAME_BYTES {
@@ -94,7 +94,7 @@ mod tests {
         let mut requests = Vec::new();
         while requests.len() < 2 {
             assert!(frames.fill(b.as_fd()).unwrap());
-            while let Some(request) = frames.next::<Request>().unwrap() {
+            while let Some(request) = frames.next_message::<Request>().unwrap() {
                 requests.push(request);
             }
         }
@@ -114,6 +114,6 @@ mod tests {
         a.write_all(&u32::MAX.to_be_bytes()).unwrap();
         let mut frames = FrameReader::default();
         assert!(frames.fill(b.as_fd()).unwrap());
-        assert!(frames.next::<Request>().is_err());
+        assert!(frames.next_message::<Request>().is_err());
     }
 }

@@ -250,7 +250,7 @@ impl Server {
         }
         loop {
             let Some(connection) = self.connections.get_mut(&id) else { return };
-            match connection.inbox.next::<Request>() {
+            match connection.inbox.next_message::<Request>() {
                 Ok(Some(request)) => {
                     let fds = std::mem::take(&mut connection.inbox.fds);
                     self.handle_request(id, request, fds);

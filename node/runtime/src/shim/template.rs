@@ -62,7 +62,7 @@ pub fn serve(cgroups: &Cgroups, cgroup: &str) -> io::Result<Option<NewShim>> {
 
 fn next_request(socket: BorrowedFd, inbox: &mut FrameReader) -> io::Result<Option<ForkShim>> {
     loop {
-        if let Some(request) = inbox.next()? {
+        if let Some(request) = inbox.next_message()? {
             return Ok(Some(request));
         }
         match poll(&mut [PollFd::new(socket, PollFlags::POLLIN)], PollTimeout::NONE) {
