@@ -389,7 +389,7 @@ mod tests {
             ("a:\u{a0}hunter2\nb: 1", "line 1: invalid YAML: a no-break space"),
             ("```yaml\na: hunter2\n```", "line 1: invalid YAML: a backtick"),
             ("a: &a [*a]", "line 1: an alias refers to itself"),
-            ("a: 1\nb: x\0hunter2", "line 2: the text is not valid"),
+            ("a: 1\nb: x\0hunter2", "line 2: the text has NUL characters"),
         ] {
             let error = value(text).unwrap_err().to_string();
             assert!(error.starts_with(expected) && !error.contains("hunter2"), "{text:?}: {error}");
