@@ -42,8 +42,8 @@ pub fn check_old_pods(data_dir: &Path, run_dir: &Path) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::Refused(format!(
-        "pods that were started before minik8s {VERSION} still run: run `minik8s stop` on this machine, or reboot it \
-         or delete those pods under {VERSION}, and try again (pods: {})",
+        "pods that a minik8s older than {VERSION} has started still run. Run `minik8s stop` on this machine, or reboot \
+         it, and try again: the pods then resume (pods: {})",
         list_pods(&old, &paths)
     )))
 }
