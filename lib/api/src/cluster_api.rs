@@ -9,6 +9,7 @@
 pub mod backup_coverage;
 pub mod backup_status;
 mod certificates;
+pub mod cluster_settings;
 mod encryption;
 mod expiry;
 pub mod history;
