@@ -19,6 +19,7 @@ pub mod info;
 pub mod install;
 pub mod kubeconfig;
 pub mod pods;
+pub mod remove;
 pub mod server;
 pub mod signing;
 pub mod snapshot;

@@ -1,7 +1,9 @@
 //! The status of the cluster's servers.
 
+use std::net::SocketAddr;
+
 use admin_client::AdminClient;
-use api::cluster_api::{ClusterStatus, StalledComponent, paths};
+use api::cluster_api::{ClusterStatus, Member, StalledComponent, paths};
 use reporting::Result;
 use reqwest::Method;
 use serde::de::DeserializeOwned;
@@ -18,6 +20,10 @@ pub async fn fetch_status<T: DeserializeOwned>(server: &AdminClient) -> Result<T
 /// Whether the cluster is kept in an external etcd, where the servers do not vote.
 pub fn is_external(status: &ClusterStatus) -> bool {
     status.datastore.is_some()
+}
+
+pub fn endpoint(member: &Member) -> Option<SocketAddr> {
+    member.url.as_deref()?.strip_prefix("https://")?.parse().ok()
 }
 
 pub fn problems(status: &ClusterStatus) -> Vec<String> {

@@ -1,14 +1,14 @@
-//! `minik8s status` and `minik8s remove`: lists the cluster's machines, and removes servers.
+//! `minik8s status`: lists the cluster's machines.
 
 mod upgrade;
 mod versions;
 mod vips;
 
-use std::{net::SocketAddr, time::Duration};
+use std::time::Duration;
 
 use admin_client::AdminClient;
 use anyhow::{Result, bail};
-use api::cluster_api::{ClusterStatus, Datastore, Member, paths};
+use api::cluster_api::{ClusterStatus, Datastore};
 use netdata::Dual;
 use operations::status::{fetch_status, is_external, problems, text};
 use reqwest::{Method, StatusCode};
@@ -30,7 +30,6 @@ const ONE_NODE: &str = "/api/v1/nodes?limit=1";
 const CACHED_NODES: &str = "/api/v1/nodes?resourceVersion=0";
 /// How long `--json` waits for the nodes before it prints the status without them.
 const NODES_TIMEOUT: Duration = Duration::from_secs(5);
-const NODES: &str = "/api/v1/nodes";
 
 async fn fetch_nodes(server: &AdminClient) -> Result<Vec<Value>> {
     let mut list: Value = server.request_json(Method::GET, CACHED_NODES, "list nodes").await?;
@@ -85,51 +84,6 @@ pub async fn status(server: RunningServer) -> Result<()> {
 /// Fetches the status again, because a server notices the loss of its leader only after an election timeout.
 async fn has_lost_quorum(server: &AdminClient) -> bool {
     fetch_status::<ClusterStatus>(server).await.is_ok_and(|status| !status.has_leader() && !is_external(&status))
-}
-
-pub async fn remove(server: RunningServer, target: String) -> Result<()> {
-    let server = server.connect(Effect::Change)?;
-    // Fetch both before the removal: it drops the member's address, and may remove the server that we query.
-    let status: ClusterStatus = fetch_status(&server).await?;
-    let nodes: Value = server.request_json(Method::GET, NODES, "list nodes").await?;
-    server.fetch(Method::DELETE, &paths::server(&target), &format!("remove {target}")).await?;
-    outln!("removed server {target} from the cluster");
-    for node in nodes_of(&status, &target, &nodes) {
-        outln!(
-            "node {node} has the same address. If it was the server's embedded node, it has stopped too; \
-             delete it with:  kubectl delete node {node}"
-        );
-        outln!(
-            "if its machine is gone and had local volumes, run this instead:  \
-             minik8s backup restore --volumes --map-node {node}=NODE"
-        );
-        outln!("if its machine is to rejoin, run neither: `minik8s server reset` there keeps its node and volumes");
-    }
-    Ok(())
-}
-
-/// Returns the nodes that have the same IP address as the server identified by `target`.
-fn nodes_of(status: &ClusterStatus, target: &str, nodes: &Value) -> Vec<String> {
-    let host = |member: &Member| endpoint(member).map(|endpoint| endpoint.ip().to_string());
-    let is_target = |member: &&Member| {
-        member.name.as_deref() == Some(target)
-            || member.id == target
-            || member.url.as_deref() == Some(target)
-            || host(member).as_deref() == Some(target)
-    };
-    let Some(address) = status.members.iter().find(is_target).and_then(host) else {
-        return Vec::new();
-    };
-    let has_address = |node: &&Value| {
-        let mut addresses = node["status"]["addresses"].as_array().into_iter().flatten();
-        addresses.any(|entry| entry["type"] == "InternalIP" && entry["address"] == *address)
-    };
-    let nodes = nodes["items"].as_array().into_iter().flatten();
-    nodes.filter(has_address).map(|node| text(node["metadata"]["name"].as_str())).collect()
-}
-
-fn endpoint(member: &Member) -> Option<SocketAddr> {
-    member.url.as_deref()?.strip_prefix("https://")?.parse().ok()
 }
 
 /// Formats one line per problem, followed by the command that adds a server.
@@ -223,19 +177,6 @@ mod tests {
             table(&decode(status)),
             "NAME   ADDRESS                 ROLE      REACHABLE   ID   VERSION\na      https://10.0.0.1:6443   leader    yes         01   1\n?      ?                       learner   no          0f   ?\n"
         );
-    }
-
-    #[test]
-    fn finds_a_servers_node_by_address() {
-        let status = json!({"members": [{"id": "01", "name": "a", "url": "https://10.0.0.1:6443"},
-            {"id": "02", "name": "b", "url": "https://10.0.0.2:6443"}]});
-        let node = |name: &str, ip: &str| json!({"metadata": {"name": name}, "status": {"addresses": [{"type": "InternalIP", "address": ip}]}});
-        let nodes = json!({"items": [node("one", "10.0.0.1"), node("two", "10.0.0.2")]});
-        let status = decode(status);
-        for target in ["b", "02", "10.0.0.2", "https://10.0.0.2:6443"] {
-            assert_eq!(nodes_of(&status, target, &nodes), ["two"], "{target}");
-        }
-        assert!(nodes_of(&status, "c", &nodes).is_empty());
     }
 
     #[test]

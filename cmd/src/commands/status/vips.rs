@@ -3,9 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use api::cluster_api::{ClusterStatus, Member, Vip};
-use operations::status::text;
-
-use super::endpoint;
+use operations::status::{endpoint, text};
 
 /// Returns the addresses of a server's `--api-vip`.
 pub fn of_member(member: &Member) -> Vec<IpAddr> {
