@@ -31,7 +31,7 @@ pub mod report;
 /// How long a follower waits for the leader's status. Shorter than the timeout of the client that asked the follower.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Reports this server's status and the members. Peer liveness comes from the leader.
+/// Reports this server's status and the members. Peer liveness comes from the leader, or else from the peers.
 pub async fn respond(app: &Arc<App>, headers: &HeaderMap) -> Result<Response<Body>, Status> {
     let active = active_members(&app.cluster, headers).await;
     let reports = report::collect(app, headers, active.as_ref()).await;
@@ -40,13 +40,18 @@ pub async fn respond(app: &Arc<App>, headers: &HeaderMap) -> Result<Response<Bod
     let usage = store.quota_usage();
     let membership = store.membership().borrow().clone();
     let records = store.snapshot().members();
-    let addresses = app.cluster.peers.addresses(&records);
+    let mut addresses = app.cluster.peers.addresses(&records);
+    addresses.insert(status.member_id, app.cluster.url());
+    let has_asked_all = active.is_none() && !is_from_peer(headers);
     let member = |id: u64| {
         let report = reports.get(&id).cloned().unwrap_or_default();
+        let url = addresses.get(&id);
+        let stored_url = records.get(&id).and_then(|info| info.peer_urls.first());
         Member {
             id: format!("{id:016x}"),
             name: records.get(&id).map(|info| info.name.clone()),
-            url: addresses.get(&id).cloned(),
+            url: url.cloned(),
+            stored_url: stored_url.filter(|&stored| url.is_some_and(|url| url != stored)).cloned(),
             voter: membership.voters.contains(&id),
             version: report.version,
             api_vips: report.api_vips,
@@ -55,6 +60,7 @@ pub async fn respond(app: &Arc<App>, headers: &HeaderMap) -> Result<Response<Bod
             has_manifests: report.has_manifests,
             memory_bytes: records.get(&id).and_then(|info| info.memory_bytes),
             reachable: active.as_ref().map(|active| active.contains(&format!("{id:016x}"))),
+            responding: has_asked_all.then(|| reports.contains_key(&id)),
         }
     };
     let mut datastore = reports.get(&status.member_id).and_then(|report| report.datastore.clone());

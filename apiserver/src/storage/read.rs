@@ -34,8 +34,8 @@ enum Leader {
 fn failure(error: store::Error, leader: Leader, server_count: usize) -> Status {
     let no_leader = || {
         Status::service_unavailable(format!(
-            "the cluster has no leader: more than half of its {server_count} servers have to run and reach each other; start those \
-             that are down, or see `minik8s status` on a server"
+            "the cluster has no leader: more than half of its {server_count} servers have to run and reach each \
+             other; `minik8s status` on a server shows which respond"
         ))
     };
     match (error, leader) {

@@ -124,15 +124,16 @@ fn read_local(app: &App, scope: Scope) -> Report {
     }
 }
 
-/// Returns the reports of this server and of the `active` peers that respond, by member ID.
+/// Returns the reports of this server and of the peers that respond, by member ID. It asks only the `active` ones, if
+/// those are known.
 pub async fn collect(app: &Arc<App>, headers: &HeaderMap, active: Option<&BTreeSet<String>>) -> BTreeMap<u64, Report> {
     let cluster = &app.cluster;
     let local_id = cluster.store.raw().status().member_id;
-    // A request from a peer is not fanned out again.
-    let active = active.filter(|_| !is_from_peer(headers));
     let mut requests = Vec::new();
     for (id, url) in cluster.peers.addresses(&cluster.store.raw().snapshot().members()) {
-        if id != local_id && active.is_some_and(|active| active.contains(&format!("{id:016x}"))) {
+        let may_respond = active.is_none_or(|active| active.contains(&format!("{id:016x}")));
+        // A request from a peer is not fanned out again.
+        if id != local_id && may_respond && !is_from_peer(headers) {
             requests.push(ask(cluster, id, url));
         }
     }
@@ -145,6 +146,10 @@ pub async fn collect(app: &Arc<App>, headers: &HeaderMap, active: Option<&BTreeS
 async fn ask(cluster: &ClusterState, id: u64, url: String) -> Option<(u64, Report)> {
     let response = timeout(PEER_TIMEOUT, call_peer(cluster, &url, Method::GET, paths::STATUS, Bytes::new())).await;
     let status: ClusterStatus = serde_json::from_slice(&response.ok()?.ok()?).ok()?;
+    // Another member may have taken its address.
+    if status.id != format!("{id:016x}") {
+        return None;
+    }
     let Member { version, api_vips, snapshots, file_system, has_manifests, .. } =
         status.members.into_iter().find(|member| member.id == status.id)?;
     let certificates = status.certificates;

@@ -93,6 +93,9 @@ pub struct Member {
     pub id: String,
     pub name: Option<String>,
     pub url: Option<String>,
+    /// The address in its member record, if that is not `url`: it has moved, and no leader has stored that yet.
+    #[serde(rename = "storedURL", skip_serializing_if = "Option::is_none")]
+    pub stored_url: Option<String>,
     /// False for a Raft learner.
     pub voter: bool,
     /// `None` if the member was not asked, or did not respond.
@@ -103,6 +106,9 @@ pub struct Member {
     /// Whether the leader has heard from the member recently. `None` if the leader could not be asked.
     #[serde(flatten, with = "renamed::reachable")]
     pub reachable: Option<bool>,
+    /// Where `reachable` is unknown: whether it has responded to the server that reports this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub responding: Option<bool>,
     /// The scheduled snapshots on its disk. `None` if it did not report them.
     pub snapshots: Option<ScheduleStatus>,
     /// Identifies the file system of its data directory, as `DiskObservations::file_system` does.
