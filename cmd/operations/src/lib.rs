@@ -5,6 +5,7 @@
 //! - [`unnamed_file`]: keeps a partial file with secrets from outlasting its process
 //! - [`volume`], [`drain`], [`eviction`]: move volumes and pods; [`interrupt`]: how a caller stops that
 //! - [`upgrade`], [`certificate`], [`token`], [`uninstall`]: change a cluster's machines and credentials
+//! - [`settings`]: read and change the cluster's settings
 //! - [`migration`]: import and export
 //! - [`diagnosis`], [`trace`], [`check`], [`status`]: reports, which change nothing
 //! - `cluster`, [`node_client`], [`local_volume`], [`pod_stream`]: objects of any kind, volumes on nodes, and exec
@@ -25,6 +26,7 @@ pub mod migration;
 pub mod node_client;
 pub mod pod_stream;
 pub mod s3;
+pub mod settings;
 pub mod snapshot;
 pub mod status;
 pub mod stop;

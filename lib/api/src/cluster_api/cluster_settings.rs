@@ -46,6 +46,19 @@ pub enum ShownValue {
     Credential,
 }
 
+impl ShownValue {
+    /// Describes a value in a few words. `None` is the default.
+    pub fn describe(value: Option<&ShownValue>) -> String {
+        match value {
+            None => "(default)".to_owned(),
+            Some(ShownValue::Texts(texts)) if texts.iter().all(String::is_empty) => "(empty)".to_owned(),
+            Some(ShownValue::Texts(texts)) => texts.join(","),
+            Some(ShownValue::File { digest }) => format!("(file {digest})"),
+            Some(ShownValue::Credential) => "(credential)".to_owned(),
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ServerSettings {
@@ -76,6 +89,12 @@ pub struct Change {
     pub reason: Option<String>,
 }
 
+impl Change {
+    pub fn unix_time(&self) -> i64 {
+        crate::meta::time::parse(&self.time).unwrap_or(0)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// Only the first server has it.
@@ -93,6 +112,13 @@ pub struct Difference {
     pub name: String,
     pub from: Option<ShownValue>,
     pub to: Option<ShownValue>,
+}
+
+impl std::fmt::Display for Difference {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let [from, to] = [self.from.as_ref(), self.to.as_ref()].map(ShownValue::describe);
+        write!(f, "{}: {from} -> {to}", self.name)
+    }
 }
 
 /// Changes the settings that it names, and keeps the others.
