@@ -10,6 +10,7 @@
 //! - `inputs`: what is read only on demand
 //! - `diagnosis`, `report`: merges problems into findings; `summary`: what is reported without a problem
 //! - `changes`: the last relevant change before each failure, and how to undo it
+//! - [`quorum`]: what to do without a leader, for a rule and for `minik8s status`
 //! - [`redact`]: removes secrets from the objects of a support bundle
 
 mod changes;
@@ -25,6 +26,7 @@ mod near_miss;
 mod observed_listeners;
 mod placement;
 mod policies;
+pub mod quorum;
 pub mod redact;
 mod report;
 mod rules;
@@ -33,7 +35,7 @@ mod table;
 mod text;
 mod views;
 
-use api::cluster_api::ClusterStatus;
+use api::cluster_api::{ClusterStatus, cluster_settings::SettingsStatus};
 
 pub use self::{
     changes::{UndoError, author, undo_patch},
@@ -62,7 +64,7 @@ pub fn diagnose(cluster: &Cluster, scope: &Scope) -> Report {
     report.verified =
         rules::requests::verified(&index).filter(|id| scope.contains(*id)).map(|id| id.to_ref()).collect();
     if matches!(scope, Scope::Cluster) {
-        report.summary = summary::lines(&cluster.servers.status);
+        report.summary = summary::lines(&cluster.servers);
     }
     report
 }
@@ -81,12 +83,14 @@ pub fn diagnose_restrictions(cluster: &Cluster) -> Report {
     diagnosis.into_report(cluster, &Scope::Cluster)
 }
 
-/// Reports what the status alone says about an external etcd, backups, snapshots and certificates.
-pub fn diagnose_status(status: &ClusterStatus) -> Report {
-    let servers = Servers { status: status.clone(), ..Servers::default() };
+/// Reports what the status alone says about settings, an external etcd, backups, snapshots and certificates.
+pub fn diagnose_status(status: &ClusterStatus, settings: &SettingsStatus) -> Report {
+    let servers = Servers { status: status.clone(), settings: settings.clone(), ..Servers::default() };
     let mut report =
         diagnose(&Cluster { now: status.time.unwrap_or(0), servers, ..Cluster::default() }, &Scope::Cluster);
-    report.findings.retain(|it| ["datastore", "snapshot-old", "backup-old", "certificate"].contains(&it.rule));
+    report
+        .findings
+        .retain(|it| ["settings", "datastore", "snapshot-old", "backup-old", "certificate"].contains(&it.rule));
     report
 }
 

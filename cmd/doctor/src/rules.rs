@@ -83,6 +83,7 @@ mod service_account_missing;
 mod service_endpoints;
 mod service_selector;
 mod service_traffic;
+mod settings;
 mod snapshot_old;
 mod stateful_set_dns;
 mod storage_class_missing;
@@ -124,6 +125,7 @@ pub const RULES: &[(&str, Check)] = &[
     // Servers and nodes.
     ("server-unreachable", server_unreachable::check),
     ("quorum-lost", quorum_lost::check),
+    ("settings", settings::check),
     ("store-space", store_space::check),
     ("datastore", datastore::check),
     ("component-stalled", component_stalled::check),

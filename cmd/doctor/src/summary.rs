@@ -1,14 +1,15 @@
-//! Says how old the backups and snapshots are and when certificates expire, also if nothing is wrong.
+//! What is reported also if nothing is wrong: the age of backups and snapshots, when certificates expire, and notes.
 
 use api::{
-    cluster_api::{CertificateExpiry, ClusterStatus, ScheduleStatus},
+    cluster_api::{CertificateExpiry, ScheduleStatus},
     meta::time::human_duration,
 };
 
-use crate::text;
+use crate::{Servers, quorum, text};
 
 /// Empty if the status was forbidden.
-pub fn lines(status: &ClusterStatus) -> Vec<String> {
+pub fn lines(servers: &Servers) -> Vec<String> {
+    let status = &servers.status;
     let Some(now) = status.time else { return Vec::new() };
     let backup = match &status.last_backup {
         Some(backup) if backup.id.is_empty() => text::ago(backup.time, now),
@@ -26,6 +27,17 @@ pub fn lines(status: &ClusterStatus) -> Vec<String> {
         lines.extend(member.snapshots.map(|it| schedule(&subject, it, now)));
     }
     lines.push(format!("Certificates expire: {}", first_of_each_role(status.certificates.clone(), now)));
+    // Without a leader, this is part of the finding.
+    if status.has_leader() {
+        lines.extend(quorum::moves(status));
+    }
+    for server in servers.settings.servers.iter().filter(|server| !server.overridden.is_empty()) {
+        lines.push(format!(
+            "Note: the cluster's settings replace these in the flags or config files of {}: {}",
+            server.name,
+            server.overridden.join(", ")
+        ));
+    }
     lines
 }
 

@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 
 use admin_client::AdminClient;
-use api::cluster_api::{ClusterStatus, Member, StalledComponent, paths};
+use api::cluster_api::{ClusterStatus, Member, StalledComponent, cluster_settings::SettingsStatus, paths};
+use doctor::Severity;
 use reporting::Result;
 use reqwest::Method;
 use serde::de::DeserializeOwned;
@@ -26,7 +27,7 @@ pub fn endpoint(member: &Member) -> Option<SocketAddr> {
     member.url.as_deref()?.strip_prefix("https://")?.parse().ok()
 }
 
-pub fn problems(status: &ClusterStatus) -> Vec<String> {
+pub fn problems(status: &ClusterStatus, settings: &SettingsStatus) -> Vec<String> {
     let mut lines = Vec::new();
     if !status.has_leader() {
         let cause = if is_external(status) {
@@ -35,6 +36,9 @@ pub fn problems(status: &ClusterStatus) -> Vec<String> {
             "a majority of the voting servers must be running (quorum)"
         };
         lines.push(format!("no leader: {cause}"));
+        if !is_external(status) {
+            lines.extend(doctor::quorum::explain(status).iter().map(|line| escape(line)));
+        }
     } else if status.members.iter().any(|member| member.reachable.is_none()) {
         lines.push("server reachability is unknown: the leader did not report it".to_owned());
     }
@@ -59,9 +63,10 @@ pub fn problems(status: &ClusterStatus) -> Vec<String> {
             "{name} on this server has been stalled for {seconds} s and was restarted {restarts} times: see the server's log"
         ));
     }
-    let findings = doctor::diagnose_status(status).findings;
+    let findings = doctor::diagnose_status(status, settings).findings;
     for finding in findings.iter().take(MAX_FINDINGS) {
-        lines.push(escape(&format!("{}: {}", finding.cause, finding.evidence.join(". "))));
+        let label = if finding.severity == Severity::Error { "ERROR: " } else { "" };
+        lines.push(escape(&format!("{label}{}: {}", finding.cause, finding.evidence.join(". "))));
     }
     if !findings.is_empty() {
         lines.push("for all findings and what to do next, run:  minik8s doctor".to_owned());

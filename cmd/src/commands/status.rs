@@ -8,18 +8,22 @@ use std::time::Duration;
 
 use admin_client::AdminClient;
 use anyhow::{Result, bail};
-use api::cluster_api::{ClusterStatus, Datastore};
+use api::cluster_api::{ClusterStatus, Datastore, cluster_settings::SettingsStatus};
 use netdata::Dual;
-use operations::status::{fetch_status, is_external, problems, text};
-use reqwest::{Method, StatusCode};
+use operations::{
+    settings,
+    status::{fetch_status, is_external, problems, text},
+};
+use reqwest::Method;
 use serde_json::Value;
+use tokio::time::timeout;
 use utils::text::escape;
 
 use crate::{
     cli::{
         cluster_choice::{self, Effect, Order},
         flags::{Networks, RunningServer},
-        output::{self, out, outln},
+        output::{self, errln, out, outln},
     },
     wiring::{identity, join, vip},
 };
@@ -30,78 +34,96 @@ const ONE_NODE: &str = "/api/v1/nodes?limit=1";
 const CACHED_NODES: &str = "/api/v1/nodes?resourceVersion=0";
 /// How long `--json` waits for the nodes before it prints the status without them.
 const NODES_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long `--json` waits for a consistent read. It spans an election.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 
-async fn fetch_nodes(server: &AdminClient) -> Result<Vec<Value>> {
-    let mut list: Value = server.request_json(Method::GET, CACHED_NODES, "list nodes").await?;
-    Ok(list.get_mut("items").and_then(Value::as_array_mut).map(std::mem::take).unwrap_or_default())
+/// Lists the nodes that are machines. `is_current` says whether a consistent read has just succeeded.
+async fn fetch_nodes(server: &AdminClient, is_current: bool) -> Result<Vec<Value>> {
+    let list: Value = server.request_json(Method::GET, CACHED_NODES, "list nodes").await?;
+    let nodes = list["items"].as_array().into_iter().flatten();
+    Ok(nodes.filter_map(|node| versions::summarize(node, is_current)).collect())
+}
+
+/// Fails without a quorum.
+async fn has_nodes(server: &AdminClient) -> reporting::Result<bool> {
+    let page: Value = server.request_json(Method::GET, ONE_NODE, "list nodes").await?;
+    Ok(page["items"].as_array().is_none_or(|items| !items.is_empty()))
 }
 
 /// Prints the full status as JSON.
 pub async fn status_as_json(server: RunningServer) -> Result<()> {
     let admin = cluster_choice::choose(&server.selection(), Order::ServerThenKubectl, Effect::Read)?;
-    let mut status: Value = fetch_status(&admin).await?;
-    let nodes = tokio::time::timeout(NODES_TIMEOUT, fetch_nodes(&admin)).await;
-    if let (Ok(Ok(nodes)), Some(status)) = (nodes, status.as_object_mut()) {
-        status.insert("nodes".to_owned(), nodes.iter().filter_map(versions::summarize).collect());
+    let mut message: Value = fetch_status(&admin).await?;
+    let status: ClusterStatus = serde_json::from_value(message.clone())?;
+    let is_current = status.has_leader() && matches!(timeout(QUORUM_TIMEOUT, has_nodes(&admin)).await, Ok(Ok(_)));
+    if let Ok(Ok(nodes)) = timeout(NODES_TIMEOUT, fetch_nodes(&admin, is_current)).await {
+        message["nodes"] = nodes.into();
     }
-    output::json(&status)?;
-    Ok(())
+    let (settings, warning) = settings::fetch_for_status(&admin, &status).await;
+    if let Some(settings) = settings {
+        message["settings"] = serde_json::to_value(settings)?;
+    }
+    if let Some(warning) = warning {
+        errln!("warning: {warning}");
+    }
+    output::json(&message)
 }
 
 pub async fn status(server: RunningServer) -> Result<()> {
     let data_dir = server.cluster.data_dir();
     let admin = cluster_choice::choose(&server.selection(), Order::ServerThenKubectl, Effect::Read)?;
-    let status: ClusterStatus = fetch_status(&admin).await?;
+    let mut status: ClusterStatus = fetch_status(&admin).await?;
+    let consistent_read = has_nodes(&admin).await;
+    // The read waits for an election, and a server notices the loss of its leader only after an election timeout.
+    if consistent_read.is_ok() != status.has_leader() {
+        status = fetch_status(&admin).await?;
+    }
+    let (settings, warning) = settings::fetch_for_status(&admin, &status).await;
     // Further machines are set up as this one was.
     let program = if identity::is_installed(&data_dir) { "sudo sh install.sh" } else { "minik8s" };
-    out!("{}{}", table(&status), warnings(&status, program, &join::token_file(&data_dir)));
-    let nodes = fetch_nodes(&admin).await?;
-    let machines: Vec<Value> = nodes.iter().filter_map(versions::summarize).collect();
-    out!("{}", versions::describe(&status, &machines));
+    let settings = settings.unwrap_or_default();
+    out!("{}{}", table(&status), warnings(&status, &settings, program, &join::token_file(&data_dir)));
+    if let Some(warning) = warning {
+        errln!("warning: {warning}");
+    }
+    let nodes = fetch_nodes(&admin, consistent_read.is_ok()).await?;
+    out!("{}", versions::describe(&status, &nodes));
     if let Some(progress) = &status.upgrade {
         out!("{}", upgrade::describe(progress));
     }
-    // Fails without quorum. Scripts that wait for a server rely on that exit code.
-    let page: Value = match admin.request_json(Method::GET, ONE_NODE, "list nodes").await {
-        // The server's own message refers to this command.
-        Err(error) if error.status() == Some(StatusCode::SERVICE_UNAVAILABLE) && has_lost_quorum(&admin).await => {
-            bail!(
-                "the cluster has no leader: start the servers that are down. If most are lost for good, see \
-                 `minik8s server recover --help` and docs/operate/recovery.md"
-            );
-        }
-        page => page?,
-    };
-    if page["items"].as_array().is_some_and(Vec::is_empty) {
-        outln!(
+    // Scripts that wait for a server rely on the exit code.
+    match consistent_read {
+        Ok(true) => {}
+        Ok(false) => outln!(
             "the cluster has no nodes to run pods: start a server with `{program} server --node`, or join one with \
              `{program} agent`"
-        );
+        ),
+        // The server's own message refers to this command.
+        Err(_) if !status.has_leader() && !is_external(&status) => {
+            bail!("the cluster has no leader, so API requests fail and the state of the nodes is unknown");
+        }
+        Err(error) => return Err(error.into()),
     }
     Ok(())
 }
 
-/// Fetches the status again, because a server notices the loss of its leader only after an election timeout.
-async fn has_lost_quorum(server: &AdminClient) -> bool {
-    fetch_status::<ClusterStatus>(server).await.is_ok_and(|status| !status.has_leader() && !is_external(&status))
-}
-
 /// Formats one line per problem, followed by the command that adds a server.
-fn warnings(status: &ClusterStatus, program: &str, token_file: &str) -> String {
+fn warnings(status: &ClusterStatus, settings: &SettingsStatus, program: &str, token_file: &str) -> String {
     let mut lines = vips::describe(status);
     lines.extend(status.datastore.as_ref().map(describe_datastore));
     if status.quota_bytes > 0 {
         let used = utils::text::fractional_size(status.used_bytes());
         lines.push(escape(&format!("Store: {used} of {}", status.describe_quota())));
     }
-    lines.extend(doctor::diagnose_status(status).summary.iter().map(|line| escape(line)));
-    lines.extend(problems(status));
+    lines.extend(doctor::diagnose_status(status, settings).summary.iter().map(|line| escape(line)));
+    lines.extend(problems(status, settings));
     let leader = status.members.iter().find(|member| member.id == status.leader);
     if let Some(leader) = leader
         && let Some(url) = leader.url.as_deref()
     {
-        let server =
-            format!("{program} server{}{}", networks(status), vip::flag(Dual::from_values(vips::of_member(leader))));
+        // A joining server gets the cluster's settings, once there are any.
+        let flags = if settings.version == 0 { networks(status) } else { String::new() };
+        let server = format!("{program} server{flags}{}", vip::flag(Dual::from_values(vips::of_member(leader))));
         let server = if is_external(status) { format!("{server} DATASTORE-FLAGS") } else { server };
         let url = vips::url(leader).unwrap_or_else(|| url.to_owned());
         lines.push(format!("add a server:  {}", join::command(&server, &url, token_file)));
@@ -140,7 +162,7 @@ fn table(status: &ClusterStatus) -> String {
             (false, true) => "voter",
             (false, false) => "learner",
         };
-        let reachable = match member.reachable {
+        let reachable = match member.reachable.or(member.responding) {
             Some(true) => "yes",
             Some(false) => "no",
             None => "?",
@@ -190,11 +212,40 @@ mod tests {
     }
 
     #[test]
+    fn table_shows_who_responds_without_a_leader() {
+        let members = json!([{"id": "1", "responding": true}, {"id": "2", "responding": false}]);
+        let text = table(&decode(json!({"leader": "0", "members": members})));
+        assert_eq!(
+            Vec::from_iter(text.lines().filter_map(|row| row.split_whitespace().nth(3))),
+            ["REACHABLE", "yes", "no"]
+        );
+    }
+
+    #[test]
+    fn adopted_settings_replace_the_flags_of_the_join_command_and_report_differences() {
+        let networks = json!({"clusterCIDR": "10.1.0.0/16", "serviceCIDR": "10.96.0.0/16", "clusterDNS": "10.96.0.10"});
+        let status =
+            decode(json!({"leader": "1", "members": [{"id": "1", "url": "https://h1:1"}], "networks": networks}));
+        let text = |settings: Value| warnings(&status, &serde_json::from_value(settings).unwrap(), "minik8s", "FILE");
+        assert!(text(json!({})).contains("minik8s server --cluster-cidr 10.1.0.0/16 --join"));
+        let adopted = text(json!({"version": 1, "undecided": {"acme-email": {"a": {"texts": ["x"]}, "b": null}}}));
+        for expected in [
+            "minik8s server --join",
+            "ERROR: The servers differ in acme-email",
+            "(default) on b; x on a",
+            "minik8s settings adopt SERVER",
+        ] {
+            assert!(adopted.contains(expected), "{expected}: {adopted}");
+        }
+    }
+
+    #[test]
     fn warns_about_unhealthy_clusters() {
         let member = |id: u64, voter: bool, reachable: Value| json!({"id": id.to_string(), "name": format!("s{id}"), "url": format!("https://h{id}:1"), "voter": voter, "reachable": reachable});
         let warnings_for = |leader: &str, members: Value| {
             warnings(
                 &decode(json!({"leader": leader, "members": members, "alarms": []})),
+                &SettingsStatus::default(),
                 "minik8s",
                 "/d/server-token here",
             )
@@ -214,7 +265,7 @@ mod tests {
         }
         let stalled = json!({"leader": "1", "members": [first], "alarms": [],
             "stalled": [{"component": "cache/pods", "seconds": 300, "restarts": 1}]});
-        let stalled = warnings(&decode(stalled), "minik8s", "/d/server-token here");
+        let stalled = warnings(&decode(stalled), &SettingsStatus::default(), "minik8s", "/d/server-token here");
         assert!(stalled.starts_with("cache/pods on this server has been stalled for 300 s"), "{stalled}");
         let unknown = warnings_for("1", json!([member(1, true, Value::Null), member(2, false, Value::Null)]));
         assert!(

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 use admin_client::AdminClient;
 use api::cluster_api::paths;
 use axum::http::{Method, StatusCode, Uri};
-use operations::{check, diagnosis, snapshot, status, token, trace};
+use operations::{check, diagnosis, settings, snapshot, status, token, trace};
 use reporting::{Error, Reporter, Result, one_line};
 use serde_json::{Value, json};
 
@@ -45,7 +45,11 @@ async fn report(console: &Console, method: &Method, uri: &Uri) -> Result<Option<
         }
         ("GET", "/console/status") => {
             let mut status: Value = status::fetch_status(client).await?;
-            status["warnings"] = status::problems(&serde_json::from_value(status.clone())?).into();
+            let typed = serde_json::from_value(status.clone())?;
+            let (settings, warning) = settings::fetch_for_status(client, &typed).await;
+            let mut warnings = status::problems(&typed, &settings.unwrap_or_default());
+            warnings.extend(warning);
+            status["warnings"] = warnings.into();
             status
         }
         ("GET", "/console/usage") => usage::collect(client, &list_nodes(client).await?).await?,

@@ -118,7 +118,14 @@ export interface Reports {
     quotaBytes: number;
     warnings: string[];
     networks?: { clusterCIDR: string; serviceCIDR: string; clusterDNS: string; clusterDomain: string };
-    members: { id: string; name: string | null; url: string | null; voter: boolean; reachable: boolean | null }[];
+    members: {
+      id: string;
+      name: string | null;
+      url: string | null;
+      voter: boolean;
+      reachable: boolean | null;
+      responding?: boolean;
+    }[];
     upgrade?: UpgradeProgress | null;
   };
   snapshots: { snapshots: { name: string; time: string; bytes: number }[]; unavailable: string | null };

@@ -1,18 +1,23 @@
 import { Server } from "lucide-preact";
+import { useCan } from "../api/access";
 import { useTable } from "../api/live";
-import { rowHealth, TONE_ORDER } from "../model/health";
+import { NEEDS, useReport } from "../api/reports";
+import { type Health, rowHealth, TONE_ORDER } from "../model/health";
 import { href } from "../state/router";
 import { Card } from "../ui/layout";
 import { Empty, Loaded } from "../ui/states";
 import { Badge } from "../ui/values";
 
 const MAX_NODES = 4;
+const UNKNOWN: Health = { tone: "warning", label: "Unknown", hint: "Without a leader, no node can report its state" };
 
 /** The first few nodes, those with problems first. */
 export function NodesCard() {
   const table = useTable("nodes");
+  const leader = useReport("status", useCan(NEEDS.status) ? {} : null).data?.leader;
+  const isLeaderless = leader !== undefined && /^0*$/.test(leader);
   const nodes = (table.data ?? [])
-    .map((row) => ({ ...row, health: rowHealth(row) }))
+    .map((row) => ({ ...row, health: isLeaderless ? UNKNOWN : rowHealth(row) }))
     .sort((a, b) => TONE_ORDER[a.health.tone] - TONE_ORDER[b.health.tone]);
   const ready = nodes.filter(({ health }) => health.label.startsWith("Ready")).length;
   return (
@@ -21,7 +26,7 @@ export function NodesCard() {
       aside={
         table.data && (
           <a href={href(["resources", "nodes"])}>
-            {ready} of {nodes.length} ready
+            {isLeaderless ? "?" : ready} of {nodes.length} ready
           </a>
         )
       }

@@ -27,7 +27,7 @@ export function ServersCard() {
               </Notice>
             ))}
             <ul class="items">
-              {members.map(({ id, name, url, voter, reachable }) => (
+              {members.map(({ id, name, url, voter, reachable, responding }) => (
                 <li key={id} class="row">
                   <span class="tile accent">{id === leader ? <Crown /> : <Server />}</span>
                   <div class="grow">
@@ -36,7 +36,7 @@ export function ServersCard() {
                     </p>
                     <small>{url}</small>
                   </div>
-                  {reachable === false && <Badge tone="error" label="Unreachable" />}
+                  {(reachable ?? responding) === false && <Badge tone="error" label="Unreachable" />}
                   {id === leader ? (
                     <Badge tone="ok" label="Leader" />
                   ) : (

@@ -3,7 +3,7 @@
 use crate::{
     diagnosis::{Diagnosis, Problem},
     index::Index,
-    text,
+    quorum,
 };
 
 pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
@@ -19,12 +19,8 @@ pub fn check<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {
     }
     let mut problem =
         Problem::new(servers.id(), "The cluster has lost its quorum: without a leader, API requests fail");
-    let voters: Vec<_> = servers.status.members.iter().filter(|member| member.voter).collect();
-    if !voters.is_empty() {
-        let addresses = text::list(voters.iter().map(|member| member.url.as_ref().unwrap_or(&member.id)));
-        problem = problem
-            .evidence(&format!("{} of these servers must run and reach each other: {addresses}", voters.len() / 2 + 1));
+    for line in quorum::explain(&servers.status) {
+        problem = problem.evidence(&line);
     }
-    let remedy = "Start the servers that are down. If they are lost for good, see `minik8s server recover --help`";
-    diagnosis.report(problem.evidence(remedy).next("minik8s status"));
+    diagnosis.report(problem.next("minik8s status"));
 }

@@ -59,7 +59,8 @@ fn excluded_ephemeral_muted_or_unreadable_is_no_finding() {
 #[test]
 fn status_says_that_the_backup_is_on_the_data_disk() {
     let status = json!({"time": NOW, "lastBackup": {"time": NOW, "sameFileSystemAs": "server a"}});
-    let summary = doctor::diagnose_status(&serde_json::from_value(status).expect("a status")).summary;
+    let summary =
+        doctor::diagnose_status(&serde_json::from_value(status).expect("a status"), &Default::default()).summary;
     assert!(summary[1].contains("same file system as the data of server a"), "{summary:?}");
 }
 

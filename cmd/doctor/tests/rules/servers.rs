@@ -75,6 +75,52 @@ fn server_rules() {
 }
 
 #[test]
+fn lost_quorum_names_the_silent_servers_and_leads_no_moved_one_to_a_recovery() {
+    let text = |own: Value| {
+        let silent = json!({"name": "b", "url": "https://10.0.0.2:6443", "voter": true, "responding": false});
+        let mut cluster = cluster(&[], &[]);
+        cluster.servers.is_leaderless = true;
+        cluster.servers.status = serde_json::from_value(json!({"id": "1", "members": [own, silent]})).unwrap();
+        summaries(&doctor::diagnose(&cluster, &Scope::Cluster)).concat()
+    };
+    let mut own = json!({"id": "1", "name": "a", "url": "https://10.0.9.1:6443", "voter": true, "responding": true});
+    let stayed = text(own.clone());
+    assert!(
+        stayed.contains("No response from b at https://10.0.0.2:6443") && stayed.contains("recovery.md"),
+        "{stayed}"
+    );
+    own["storedURL"] = "https://10.0.0.1:6443".into();
+    let moved = text(own);
+    assert!(
+        moved.contains("a has moved to https://10.0.9.1:6443; its stored address is https://10.0.0.1:6443"),
+        "{moved}"
+    );
+    assert!(moved.contains("--join https://10.0.9.1:6443") && !moved.contains("recover"), "{moved}");
+}
+
+#[test]
+fn settings_are_reported_until_all_servers_use_the_same() {
+    let lagging = json!([{"name": "a", "version": 2}, {"name": "b", "version": 1}]);
+    let rolling_out = json!([{"id": 1, "time": "", "server": "a", "differences": [], "phase": "RollingOut"}]);
+    let undecided = json!({"acme-email": {"a": {"texts": ["x@example.org"]}, "b": null, "c": null}});
+    for (settings, expected) in [
+        (json!({"version": 1, "undecided": undecided}), "Error settings Server: The servers differ in acme-email"),
+        (json!({"version": 2, "servers": lagging}), "Warning settings Server: The server b"),
+        (json!({"version": 2, "servers": lagging, "changes": rolling_out}), ""),
+        (json!({"version": 2, "servers": [{"name": "off", "version": 1}]}), ""),
+        (json!({"version": 0, "servers": [{"name": "b"}]}), ""),
+        (json!({"servers": [{"name": "b", "problems": ["no passphrase"]}]}), "Error settings Server: The server b"),
+        (json!({"version": 1, "servers": [{"name": "b", "version": 1, "overridden": ["acme-email"]}]}), ""),
+    ] {
+        let members = json!([{"name": "a", "reachable": true}, {"name": "b", "reachable": true}, {"name": "off"}]);
+        let mut cluster = cluster(&[], &[]);
+        cluster.servers.status = serde_json::from_value(json!({"members": members})).unwrap();
+        cluster.servers.settings = serde_json::from_value(settings).unwrap();
+        assert_finding(&cluster, expected);
+    }
+}
+
+#[test]
 fn store_space_names_what_fills_the_store() {
     for (helm_mib, advice, next) in [(30, "--history-max", "-l owner=helm"), (1, "Delete objects", "get secrets -A")] {
         let mut cluster = cluster(&[], &[]);
@@ -92,7 +138,9 @@ fn store_space_names_what_fills_the_store() {
 
 #[test]
 fn summary_has_ages_and_the_first_expiry_of_each_role() {
-    let summary = |status: Value| doctor::diagnose_status(&serde_json::from_value(status).expect("a status")).summary;
+    let summary = |status: Value| {
+        doctor::diagnose_status(&serde_json::from_value(status).expect("a status"), &Default::default()).summary
+    };
     assert!(summary(json!({})).is_empty(), "a forbidden status");
     let expiring = |role: &str, days: i64| json!({"role": role, "name": "a", "notAfter": NOW + days * DAY});
     let status = json!({

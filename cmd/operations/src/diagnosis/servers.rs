@@ -11,6 +11,7 @@ use reqwest::{Method, StatusCode, header::DATE, tls::TlsInfo};
 use tokio::time::Instant;
 
 use super::reader::{JSON, Reader, reason};
+use crate::settings;
 
 /// Every user may read this. Its `etcd` check fails without a leader.
 const READYZ: &str = "/readyz?verbose";
@@ -34,6 +35,12 @@ pub async fn collect(reader: &Reader, cluster: &mut Cluster, skipped: &mut Vec<S
     match response.and_then(|body| Ok(serde_json::from_slice::<ClusterStatus>(&body)?)) {
         Ok(status) => cluster.servers.status = status,
         Err(error) => skipped.push(Skipped { check: "servers and store".to_owned(), reason: reason(&error) }),
+    }
+    if cluster.servers.status.has_leader() {
+        match settings::fetch_if_readable(&reader.admin).await {
+            Ok(settings) => cluster.servers.settings = settings.unwrap_or_default(),
+            Err(error) => skipped.push(Skipped { check: "settings".to_owned(), reason: reason(&error) }),
+        }
     }
     Ok(!cluster.servers.is_leaderless)
 }
