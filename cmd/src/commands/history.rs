@@ -2,10 +2,12 @@
 
 mod deleted_pods;
 mod print;
+mod settings;
 
 use admin_client::AdminClient;
 use anyhow::{Context, Result, ensure};
 use api::cluster_api::{
+    cluster_settings::Change,
     history::{Action, Entry, Timeline},
     paths,
 };
@@ -15,8 +17,9 @@ use operations::diagnosis::{
     reader::{Discovery, Reader},
     target,
 };
+use reporting::one_line;
 use reqwest::{Method, StatusCode};
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 
 use crate::cli::{
     flags::{HistoryCommand, Output},
@@ -37,8 +40,21 @@ struct Selection {
     name: String,
 }
 
+/// What `-o json` prints for a timeline.
+#[derive(Serialize)]
+struct Listing {
+    #[serde(flatten)]
+    timeline: Timeline,
+    /// Apart from the entries, since the settings are no object and have no revision. Oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    settings: Vec<Change>,
+}
+
 pub async fn run(flags: HistoryCommand) -> Result<()> {
     let admin = flags.server.connect()?;
+    if flags.is_for_settings() {
+        return settings::run(&admin, &flags).await;
+    }
     let selection = Selection::resolve(&admin, &flags).await?;
     if flags.logs {
         output::write_data(&deleted_pods::log(&admin, &selection, &flags).await?);
@@ -68,21 +84,34 @@ async fn timeline(admin: &AdminClient, selection: &Selection, flags: &HistoryCom
     if !flags.all {
         query.extend([("events", "warnings".to_owned()), ("automatic", "false".to_owned())]);
     }
-    if let Some(since) = flags.since.filter(|since| !since.is_zero()) {
-        query.push(("since", now.saturating_sub_unsigned(since.as_secs()).max(0).to_string()));
+    let since = start_time(flags, now);
+    query.extend(since.map(|since| ("since", since.to_string())));
+    let limit = flags.limit as usize;
+    let timeline = newest_entries(admin, &query, limit).await?;
+    let mut listing = Listing { timeline, settings: Vec::new() };
+    if selection.namespace.is_empty() && selection.kind.is_empty() {
+        match operations::settings::fetch_if_readable(admin).await {
+            Ok(status) => settings::add(&mut listing, status.unwrap_or_default().changes, since, limit),
+            Err(error) => listing.timeline.warnings.push(one_line(&error)),
+        }
     }
-    let timeline = newest_entries(admin, &query, flags.limit as usize).await?;
     if matches!(flags.output, Output::Json) {
-        return Ok(serde_json::to_string_pretty(&timeline)? + "\n");
+        return Ok(serde_json::to_string_pretty(&listing)? + "\n");
     }
+    let Listing { timeline, settings } = listing;
     warn(&timeline.warnings);
-    if timeline.entries.is_empty() {
+    if timeline.entries.is_empty() && settings.is_empty() {
         let hint = if flags.all { "" } else { " --all adds Normal events and automatic changes." };
         errln!("Found no history that you may read {selection}.{hint}");
     } else if timeline.more {
         errln!("There are older entries: raise --limit.");
     }
-    Ok(print::timeline(&timeline.entries, now))
+    Ok(print::timeline(&timeline.entries, &settings, now))
+}
+
+/// `--since` in Unix seconds.
+fn start_time(flags: &HistoryCommand, now: i64) -> Option<i64> {
+    flags.since.filter(|since| !since.is_zero()).map(|since| now.saturating_sub_unsigned(since.as_secs()).max(0))
 }
 
 async fn newest_entries(admin: &AdminClient, query: &Query, limit: usize) -> Result<Timeline> {

@@ -11,7 +11,8 @@ const TIMELINE_FLAGS: [&str; 3] = ["since", "limit", "all"];
 
 #[derive(Args, Debug)]
 pub struct HistoryCommand {
-    /// Show only this object and what it controls, such as deploy/web or node/a. It may have been deleted.
+    /// Show only this object and what it controls, such as deploy/web or node/a. It may have been deleted. The word
+    /// `settings` shows only the changes of the cluster's settings.
     #[arg(value_name = "KIND/NAME")]
     pub target: Option<String>,
     /// The second word of `KIND NAME`.
@@ -61,4 +62,11 @@ pub struct HistoryCommand {
     pub timestamps: bool,
     #[command(flatten)]
     pub server: UserCluster,
+}
+
+impl HistoryCommand {
+    /// Whether the target is the cluster's settings. `settings/NAME` is an object of a custom resource.
+    pub fn is_for_settings(&self) -> bool {
+        self.target.as_deref() == Some("settings") && self.object_name.is_none()
+    }
 }

@@ -9,6 +9,7 @@ use crate::cli::flags::{Command, HistoryCommand, VolumeAction, backup::BackupAct
 /// Joins the two words, and checks the result.
 pub fn normalize(command: &mut Command) -> Result<(), clap::Error> {
     match command {
+        Command::History(flags) if flags.is_for_settings() => Ok(()),
         Command::Doctor(Doctor { target: Some(object), object_name, .. })
         | Command::History(HistoryCommand { target: Some(object), object_name, .. }) => {
             join(object, object_name, "[KIND/NAME]", any_object)

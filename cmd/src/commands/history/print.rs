@@ -1,7 +1,10 @@
 //! Formats a timeline for a terminal. Pure.
 
 use api::{
-    cluster_api::history::{Action, Entry, FieldChange, FieldOp, ObjectRef},
+    cluster_api::{
+        cluster_settings::{Change, Phase},
+        history::{Action, Entry, FieldChange, FieldOp, ObjectRef},
+    },
     meta::time::{human_duration, rfc3339},
 };
 use serde_json::Value;
@@ -11,17 +14,40 @@ use utils::text::{count, escape};
 /// The unchanged lines to show around a change in a value of several lines.
 const CONTEXT_LINES: usize = 2;
 
-pub fn timeline(entries: &[Entry], now: i64) -> String {
+/// Puts the changes of settings between the entries, by their times.
+pub fn timeline(entries: &[Entry], changes: &[Change], now: i64) -> String {
     let mut lines = Vec::new();
+    let mut changes = changes.iter().peekable();
     for entry in entries {
-        let age = human_duration((now - entry.time).max(0));
-        lines.push(format!("{} {age:>6} ago  {}", rfc3339(entry.time), headline(entry)));
+        while let Some(change) = changes.next_if(|change| change.unix_time() <= entry.time) {
+            lines.extend(settings_change(change, now));
+        }
+        lines.push(format!("{}  {}", stamp(entry.time, now), headline(entry)));
         lines.extend(entry.fields.iter().flat_map(field).map(|line| format!("    {line}")));
         if entry.omitted_fields > 0 {
             lines.push(format!("    and {}", count(entry.omitted_fields, "more field")));
         }
     }
+    lines.extend(changes.flat_map(|change| settings_change(change, now)));
     lines.iter().map(|line| escape(line) + "\n").collect()
+}
+
+fn stamp(time: i64, now: i64) -> String {
+    format!("{} {:>6} ago", rfc3339(time), human_duration((now - time).max(0)))
+}
+
+fn settings_change(change: &Change, now: i64) -> Vec<String> {
+    let author = change.user.clone().unwrap_or_else(|| format!("the flags or files of server {}", change.server));
+    let outcome = match change.phase {
+        Phase::Applied => String::new(),
+        Phase::Trying | Phase::RollingOut => " (in progress)".to_owned(),
+        Phase::TakenBack => {
+            format!(", and taken back: {}", change.reason.as_deref().unwrap_or("no reason is recorded"))
+        }
+    };
+    let mut lines = vec![format!("{}  Settings changed by {author}{outcome}", stamp(change.unix_time(), now))];
+    lines.extend(change.differences.iter().map(|difference| format!("    {difference}")));
+    lines
 }
 
 fn headline(entry: &Entry) -> String {
@@ -94,7 +120,12 @@ mod tests {
             {"revision": 7, "action": "update", "object": object, "user": "dev", "manager": "helm", "fields": fields},
             {"time": 60, "action": "event", "object": object, "event": event},
         ]);
-        let text = timeline(&serde_json::from_value::<Vec<Entry>>(entries).expect("entries"), 90);
+        let changes = json!([{
+            "id": 1, "time": "1970-01-01T00:00:30Z", "user": "ann", "server": "a", "phase": "TakenBack",
+            "reason": "it locks ann out", "differences": [{"name": "oidc-client-id", "to": {"texts": ["web"]}}],
+        }]);
+        let changes: Vec<Change> = serde_json::from_value(changes).expect("changes");
+        let text = timeline(&serde_json::from_value::<Vec<Entry>>(entries).expect("entries"), &changes, 90);
         let expected = [
             "1970-01-01T00:00:00Z    90s ago  ConfigMap shop/web changed by dev with helm (revision 7)",
             "    data.MODE",
@@ -106,6 +137,8 @@ mod tests {
             "      - d",
             "      + e",
             "    data.key (added; the value is not kept)",
+            "1970-01-01T00:00:30Z    60s ago  Settings changed by ann, and taken back: it locks ann out",
+            "    oidc-client-id: (default) -> web",
             r"1970-01-01T00:01:00Z    30s ago  ConfigMap shop/web Warning Bad (x2): a\n\u{1b}[2J",
         ];
         assert_eq!(text.lines().collect::<Vec<_>>(), expected);
