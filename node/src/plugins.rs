@@ -5,5 +5,4 @@ pub mod devices;
 pub mod grpc;
 pub mod messages;
 pub mod pod_resources;
-mod socket_path;
 pub mod watcher;

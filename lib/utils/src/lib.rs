@@ -16,6 +16,7 @@ pub mod open_files;
 pub mod process;
 mod running_clock;
 mod runtime_thread;
+pub mod socket_path;
 pub mod text;
 pub mod tls;
 pub mod token_bucket;

@@ -22,7 +22,6 @@ use std::{
     time::Duration,
 };
 
-use crate::plugins::socket_path::ShortPath;
 use allocate::{DeviceAllocation, PodAllocations, choose, find_candidates};
 use api::{meta::quantity, validation::names};
 use bytes::Bytes;
@@ -41,7 +40,7 @@ use tokio::{
     task::{AbortHandle, JoinSet},
 };
 use tonic::Code;
-use utils::with_causes;
+use utils::{socket_path::ShortPath, with_causes};
 
 use crate::{
     plugins::{

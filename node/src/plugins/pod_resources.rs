@@ -3,7 +3,6 @@
 
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
-use crate::plugins::socket_path::ShortPath;
 use api::pod::is_sidecar;
 use bytes::Bytes;
 use client::{Cache, object};
@@ -12,6 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use prost::Message;
 use tokio::net::UnixListener;
 use tonic::Code;
+use utils::socket_path::ShortPath;
 
 use crate::plugins::{
     devices::{Devices, dra},

@@ -7,7 +7,6 @@ use std::{
     task::{Context, Poll},
 };
 
-use crate::plugins::socket_path::ShortPath;
 use futures_util::future::BoxFuture;
 use host::util::blocking::in_place;
 use http::{HeaderMap, HeaderValue, Request, Response};
@@ -23,6 +22,7 @@ use tokio::{
 };
 use tonic::{Code, Status, Streaming, body::Body, client::Grpc};
 use tonic_prost::ProstCodec;
+use utils::socket_path::ShortPath;
 
 use super::{Error, failed};
 
