@@ -67,6 +67,11 @@ fn main() -> ExitCode {
             block_on(async { Ok(node::preflight::trial::main(parent.into()).await?) }).map(|()| ExitCode::SUCCESS),
         );
     }
+    if subcommand == node::dns_standby::SUBCOMMAND {
+        // SAFETY: the process has only read its arguments.
+        unsafe { node::ingress_proxy::close_inherited_fds() };
+        return exit_code(node::dns_standby::main(args).map(|()| ExitCode::SUCCESS).map_err(Into::into));
+    }
     if subcommand == updater::config_check::SUBCOMMAND {
         return exit_code(block_on(async { commands::upgrade_check::run() }));
     }
@@ -78,6 +83,7 @@ fn main() -> ExitCode {
         start_logging(program.log_level());
         return exit_code(block_on(program.run()).map(|()| ExitCode::SUCCESS));
     }
+    cli::service_inputs::record();
     let command = match parse::parse() {
         Ok(command) => command,
         Err(error) => error.exit(),
@@ -230,15 +236,10 @@ fn start_logging(default_level: &str) {
 /// Parses a log filter, and quiets noisy libraries that it does not name. If it is invalid, returns the default filter
 /// (`warn`) and the error.
 fn parse_log_filter(filter: &str) -> (Targets, Option<ParseError>) {
-    /// Logs two `info` lines per DNS query, which are only useful for debugging.
-    const DNS_SERVER: &str = "hickory_server";
     /// These warn about routine input, such as a client's TLS alert, a netlink attribute of a newer kernel, or a
     /// host without a time zone.
     const NOISY_LIBRARIES: [&str; 6] = ["rustls", "netlink_", "sled", "jiff", "rustic_core", "hickory_proto"];
     let (targets, error) = match filter.parse::<Targets>() {
-        Ok(targets) if targets.default_level() == Some(LevelFilter::INFO) && !filter.contains(DNS_SERVER) => {
-            (targets.with_target(DNS_SERVER, LevelFilter::WARN), None)
-        }
         Ok(targets) if !filter.is_empty() => (targets, None),
         Ok(_) => (Targets::new().with_default(LevelFilter::WARN), None),
         Err(error) => (Targets::new().with_default(LevelFilter::WARN), Some(error)),
@@ -271,16 +272,10 @@ mod tests {
 
     #[test]
     fn routine_library_messages_are_hidden_by_default() {
-        let query = "hickory_server::server::request_handler";
         for (filter, target, level, logged) in [
             ("", "node", Level::WARN, true),
             ("", "node", Level::INFO, false),
             ("info", "node", Level::INFO, true),
-            ("info", query, Level::INFO, false),
-            ("info", query, Level::WARN, true),
-            ("debug", query, Level::INFO, true),
-            ("info,hickory_server=info", query, Level::INFO, true),
-            ("warn,node=info", query, Level::INFO, false),
             ("warn,node=debug", "image::pull", Level::DEBUG, true),
             ("node=debug", "runtime", Level::DEBUG, true),
             ("node=debug", "host::mounts", Level::DEBUG, true),

@@ -334,10 +334,15 @@ impl Cluster {
 
     /// Returns the ingress proxy processes of a worker, including those that drain.
     pub fn ingress_pids(&self, index: usize) -> Result<Vec<u32>> {
+        self.pids_named(index, "minik8s-ingress")
+    }
+
+    /// Returns the processes in a worker's network namespace that have this name.
+    pub fn pids_named(&self, index: usize, name: &str) -> Result<Vec<u32>> {
         let host = &self.workers[index].host;
-        let is_proxy = |pid: &u32| fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"minik8s-ingress\n");
+        let has_name = |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|it| it.trim() == name);
         let pids = host.sh(&format!("ip netns pids {}", host.netns))?;
-        Ok(pids.lines().filter_map(|pid| pid.parse().ok()).filter(is_proxy).collect())
+        Ok(pids.lines().filter_map(|pid| pid.parse().ok()).filter(has_name).collect())
     }
 
     /// Returns the name of a worker's cgroup, below the cgroup that all nodes share.

@@ -13,9 +13,14 @@ mod lifecycle;
 mod metrics;
 mod misses;
 pub mod redirect;
+mod request;
 pub mod resolve;
 mod server;
+mod settings;
+mod sockets;
+pub mod standby;
 mod tcp;
+mod udp;
 
 use std::net::IpAddr;
 

@@ -14,6 +14,7 @@ mod targets;
 use std::{
     fs,
     net::IpAddr,
+    path::Path,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -58,10 +59,19 @@ pub struct FailureDetector {
     avoidances: AtomicU64,
 }
 
+/// In the run directory.
+const STATE_FILE: &str = "network/failure-detector";
+
+/// Returns the nodes that the last agent avoided.
+pub(crate) async fn saved_verdicts(run_dir: &Path) -> AvoidedNodes {
+    let statuses: Statuses = StateFile::new(run_dir.join(STATE_FILE)).load().await.unwrap_or_default();
+    detector::avoided(&statuses)
+}
+
 impl FailureDetector {
     /// Starts from the verdicts of the previous agent.
     pub async fn restore(config: Arc<Config>) -> FailureDetector {
-        let path = config.run_dir.join("network/failure-detector");
+        let path = config.run_dir.join(STATE_FILE);
         let file = StateFile::new(path.clone());
         let statuses = if config.disable_failure_detector {
             // The verdicts would be outdated by the time that the detector is enabled again.

@@ -135,6 +135,8 @@ pub struct Config {
     pub resolv_conf: PathBuf,
     /// In a development cluster, the addresses at which pods reach the machine.
     pub dev_host_ips: Option<Vec<IpAddr>>,
+    /// `None` if nothing answers DNS queries while the agent restarts.
+    pub dns_standby: Option<dns::standby::Program>,
     /// Contains `network/`, which survives a reboot.
     pub data_dir: PathBuf,
     /// Contains `network/`, which does not survive a reboot.
@@ -510,21 +512,31 @@ impl Netdata {
 
     /// Stops the control loops and DNS. Links, routes and rules remain, so pod traffic continues.
     pub async fn stop(&self) {
+        self.stop_loops().await;
+        self.save_state().await;
+        self.dns.stop().await;
+    }
+
+    /// Like [`Netdata::stop`], but the standby process answers DNS queries, and the node keeps its load balancer IPs
+    /// for a moment, with their connections.
+    pub async fn stop_for_restart(&self) {
+        self.stop_loops().await;
+        self.announcer.pause().await;
+        self.save_state().await;
+        self.dns.stop_for_restart().await;
+    }
+
+    async fn stop_loops(&self) {
         let mut loops = std::mem::take(&mut *self.loops.lock());
         loops.shutdown().await;
+    }
+
+    /// Saves what the next agent starts from, and waits for the pending link deletions.
+    async fn save_state(&self) {
         self.last_known.save().await;
         self.detector.save().await;
         let mut deletions = std::mem::take(&mut *self.deletions.lock());
         while deletions.join_next().await.is_some() {}
-        self.dns.stop().await;
-    }
-
-    /// Like [`Netdata::stop`], and the node keeps its load balancer IPs for a moment, with their connections.
-    pub async fn stop_for_restart(&self) {
-        let mut loops = std::mem::take(&mut *self.loops.lock());
-        loops.shutdown().await;
-        self.announcer.pause().await;
-        self.stop().await;
     }
 
     /// Stops, and removes all of the node's interfaces, addresses, routes, rules, sysctls and files.
@@ -535,6 +547,7 @@ impl Netdata {
 
     /// Removes the network state of a stopped node. Continues after failures and returns the first.
     pub async fn remove(config: &Config, claim: &HeldClaim) -> Result<()> {
+        dns::standby::control::stop(&config.run_dir).await;
         let links = Links::open()?;
         let results = [
             cleanup::remove_named_objects(&links, &config.names, config.cluster_cidr.families()).await,

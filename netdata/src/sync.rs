@@ -56,7 +56,7 @@ use crate::{
         conntrack,
         healthcheck::HealthCheckServer,
         healthz::ProxyHealth,
-        index::{Exists, Index},
+        index::Index,
         local_inputs::LocalInputs,
         metrics::{Counts, SyncMetrics},
         routed_clients::{self, Ranges},
@@ -348,19 +348,12 @@ impl ServiceProxy {
     /// Rebuilds the index from the caches and marks all past and present owners dirty.
     fn relist(&self, state: &mut SyncState) {
         state.zone = self.zone().unwrap_or_else(|| state.zone.take());
-        let mut fresh = Index::default();
-        for service in self.services.list() {
-            fresh.set_service(&service.identity.key, Some(Arc::clone(&service)));
-        }
-        for slice in self.slices.list() {
-            fresh.set_slice(None, Some(&slice));
-        }
-        for namespace in self.namespaces.list() {
-            fresh.set_namespace(&Key::of(&*namespace).name, Exists::Yes);
-        }
-        for node in self.nodes.list() {
-            fresh.set_node(object::name(&*node), Some(&node));
-        }
+        let mut fresh = Index::new(
+            self.services.list().into_iter(),
+            self.slices.list().into_iter(),
+            self.namespaces.list().iter().map(|namespace| &**namespace),
+            self.nodes.list().iter().map(|node| &**node),
+        );
         fresh.avoided = state.avoided.clone();
         fresh.requires_grants =
             self.namespaces.get("", SYSTEM_NAMESPACE).is_some_and(|it| port_grant::is_required(&it));

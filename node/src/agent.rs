@@ -157,6 +157,7 @@ impl Agent {
             sysctls: sysctls.clone(),
         })
         .map_err(Error::Runtime)?;
+        let settings = netdata::Config { dns_standby: Some(crate::dns_standby::program(&runtime)), ..settings };
         let peers = (!config.images.is_sharing_disabled).then(|| {
             let agent_dir = paths.agent_dir();
             let read_identity = move || Some(bootstrap::stored_identity(&agent_dir).ok()??.0.pem());
@@ -267,7 +268,7 @@ impl Agent {
         to
     }
 
-    /// Stops the agent. Pods and the ingress proxy keep running for the next agent, unless the host is shutting down.
+    /// Stops the agent. Pods, DNS and the ingress keep running for the next agent, unless the host is shutting down.
     pub async fn stop(&self) {
         let is_host_shutting_down = shutdown::is_host_shutting_down().await;
         if is_host_shutting_down {

@@ -1,7 +1,12 @@
 //! Exclusive locks on an agent's directories.
 
-use std::{fs, os::unix::fs::DirBuilderExt, path::Path};
+use std::{
+    fs,
+    os::unix::{fs::DirBuilderExt, net::UnixStream},
+    path::Path,
+};
 
+use netdata::dns::standby;
 use utils::lock_file::{self, LockedFile};
 
 use crate::Error;
@@ -12,6 +17,8 @@ pub const FILE: &str = "agent.lock";
 /// Locks on the data and run directories.
 pub struct Locks {
     _held: [LockedFile; 2],
+    /// The standby process of cluster DNS exits if the lock is opened without such a connection.
+    _dns_standby: Option<UnixStream>,
 }
 
 impl Locks {
@@ -20,7 +27,8 @@ impl Locks {
         // Private, because a server may store its keys next to it.
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&agent_dir);
         created.map_err(Error::io("create", &agent_dir))?;
-        Ok(Locks { _held: [lock(&agent_dir)?, lock(run_dir)?] })
+        let dns_standby = standby::control::connect(run_dir).ok();
+        Ok(Locks { _held: [lock(&agent_dir)?, lock(run_dir)?], _dns_standby: dns_standby })
     }
 }
 

@@ -10,6 +10,7 @@
 //! - [`server`], [`logs`], [`events`]: the kubelet API, container logs and Events
 //! - [`history`]: the logs of deleted pods, and the usage of containers over a day
 //! - [`backend`], [`network`], [`context`]: the runtime and network traits, and state shared by workers
+//! - [`dns_standby`]: the entry point of the process that answers DNS queries while the agent restarts
 //! - `observations`: what the node has seen of its pods and its ingress, for the doctor
 //! - [`image_gc`]: image garbage collection
 //! - [`ingress_proxy`]: the entry point of the ingress process, which outlives the agent
@@ -63,6 +64,7 @@ pub mod server;
 mod sockets;
 mod tls;
 
+pub mod dns_standby;
 pub mod image_gc;
 
 pub mod backend;

@@ -13,6 +13,7 @@ mod containerd_parity;
 mod containers;
 mod dev_cluster;
 mod disk_full;
+mod dns_restart;
 mod doctor;
 mod dual_stack;
 mod encryption;

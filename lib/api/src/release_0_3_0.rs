@@ -15,6 +15,7 @@
 //! | `controllers`: `ingress::host_owners` | reads only the record of hosts, and not the journal |
 //! | `controllers`: `loadbalancer::reservations` | admits some pods' ports unchecked |
 //! | `shared`, `netdata`: the WireGuard key and challenge of a node | maintains no key, and answers no challenge |
+//! | `netdata`: `dns::standby` watches the agent's lock | binds the DNS address, and asks for no sockets |
 //! | `shared`: `node_addresses`; `doctor`: `views::node` | sets no `minik8s.io/addresses` |
 //! | the shim: both marker files below | confines a pod fully only if it finds them |
 //! | the shim's protocol: `Create::for_external_runtime` | refuses a container of an external runtime without it |

@@ -38,6 +38,8 @@ pub const SERVER_GRACE: Duration = Duration::from_secs(1);
 /// The changes of one `kubectl apply` share a write.
 const SAVE_DEBOUNCE: Duration = Duration::from_millis(200);
 
+const FILE: &str = "last-known-state";
+
 pub struct LastKnown {
     file: StateFile,
     /// In the run directory: it exists if the state was saved since the last boot.
@@ -51,19 +53,26 @@ pub struct LastKnown {
 
 /// The decoded form of the file that [`encode::State`] writes.
 #[derive(Deserialize)]
-struct SavedState {
-    services: Vec<Service>,
-    slices: Vec<EndpointSlice>,
-    namespaces: Vec<Namespace>,
-    nodes: Vec<Node>,
+pub struct SavedState {
+    pub services: Vec<Service>,
+    pub slices: Vec<EndpointSlice>,
+    pub namespaces: Vec<Namespace>,
+    pub nodes: Vec<Node>,
     policies: Vec<NetworkPolicy>,
+}
+
+impl SavedState {
+    /// Takes the `network` directory below the data directory.
+    pub async fn load(data_dir: &Path) -> Option<SavedState> {
+        StateFile::new(data_dir.join(FILE)).load().await
+    }
 }
 
 impl LastKnown {
     /// Takes the `network` directories below the data directory and the run directory.
     pub fn new(client: &Client, data_dir: &Path, run_dir: &Path) -> LastKnown {
         LastKnown {
-            file: StateFile::new(data_dir.join("last-known-state")),
+            file: StateFile::new(data_dir.join(FILE)),
             boot_marker: run_dir.join("state-saved"),
             services: client.cache(),
             slices: client.cache(),

@@ -1,9 +1,9 @@
-//! Runs the DNS server, and holds its address, unless cluster DNS is disabled.
+//! Runs the DNS server and its standby process, and holds its address, unless cluster DNS is disabled.
 
-use std::{fs, net::IpAddr, sync::Arc, time::Duration};
+use std::{fs, io, net::IpAddr, sync::Arc, time::Duration};
 
 use api::{cluster_api::observations::DnsMiss, components::Component, metrics::MetricsPage};
-use client::{Cache, Client, events::Recorder, object, state_file::StateFile};
+use client::{Cache, Client, ListParams, events::Recorder, object};
 use k8s_openapi::{
     api::core::v1::{Namespace, Pod},
     jiff::Timestamp,
@@ -13,11 +13,14 @@ use shared::components;
 use utils::Backoff;
 
 use super::{
-    Server, SharedIndex, custom,
+    Server, SharedIndex,
     egress::DnsEgress,
     forward::parse_search_domains,
     misses::{self, Misses},
-    resolve::{Zone, normalize},
+    resolve::normalize,
+    settings::Settings,
+    sockets::{Sockets, listen_error},
+    standby::{Program, control},
 };
 use crate::{
     Config, Result,
@@ -27,37 +30,43 @@ use crate::{
 
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// Each failure of the standby process is logged.
+const MAX_STANDBY_BACKOFF: Duration = Duration::from_secs(300);
 
 pub struct ClusterDns {
     config: Arc<Config>,
+    settings: Settings,
     links: Arc<Links>,
     index: SharedIndex,
     namespaces: Arc<Cache<Namespace>>,
-    server: Mutex<Option<Server>>,
+    running: Mutex<Option<Running>>,
     misses: Arc<Mutex<Misses>>,
     egress: Arc<DnsEgress>,
 }
 
+struct Running {
+    server: Server,
+    sockets: Sockets,
+    standby: Option<control::Link>,
+}
+
 impl ClusterDns {
     pub fn new(client: &Client, config: Arc<Config>, links: Arc<Links>, index: SharedIndex) -> ClusterDns {
-        let egress_file = StateFile::new(config.run_dir.join("network/dns-egress"));
+        let settings = Settings::new(&config);
         ClusterDns {
-            egress: Arc::new(DnsEgress::new(config.cluster_dns, egress_file)),
+            egress: Arc::new(settings.open_egress()),
             config,
+            settings,
             links,
             index,
             namespaces: client.cache(),
-            server: Mutex::new(None),
+            running: Mutex::new(None),
             misses: Arc::default(),
         }
     }
 
     pub fn egress(&self) -> Arc<DnsEgress> {
         Arc::clone(&self.egress)
-    }
-
-    fn saved_config(&self) -> StateFile {
-        StateFile::new(self.config.data_dir.join("network/last-known-dns"))
     }
 
     /// Starts or stops the server.
@@ -71,29 +80,12 @@ impl ClusterDns {
             return Ok(());
         }
         self.links.ensure_host_address(config.cluster_dns).await?;
-        let zone = Zone {
-            domain: config.cluster_domain.clone(),
-            networks: config.service_cidr.iter().chain(config.cluster_cidr.iter()).collect(),
-            server: config.cluster_dns,
-        };
+        let sockets = Sockets::open(&self.settings).await?;
         let misses = Arc::clone(&self.misses);
-        // Both restrict what is forwarded, so they apply from the first query.
-        self.egress.restore().await;
-        let corefile = custom::load(&self.saved_config()).await;
-        let server = Server::start(
-            &config.node_name,
-            zone,
-            Arc::clone(&self.index),
-            config.resolv_conf.clone(),
-            misses,
-            self.egress(),
-            corefile,
-        )
-        .await?;
-        if let Some(ips) = &config.dev_host_ips {
-            server.serve_dev_host(ips);
-        }
-        *self.server.lock() = Some(server);
+        let server = Server::start(&self.settings, &sockets, Arc::clone(&self.index), misses, self.egress())
+            .await
+            .map_err(listen_error(self.settings.listen_address(), "UDP"))?;
+        *self.running.lock() = Some(Running { server, sockets, standby: None });
         Ok(())
     }
 
@@ -108,12 +100,13 @@ impl ClusterDns {
                 continue;
             }
             backoff.reset();
-            let saved = self.saved_config();
-            let poll = |server: &Server| server.poll_config(client.clone(), recorder.clone(), saved, health.clone());
-            let polling = self.server.lock().as_ref().map(poll);
+            let saved = self.settings.saved_config();
+            let poll = |it: &Running| it.server.poll_config(client.clone(), recorder.clone(), saved, health.clone());
+            let polling = self.running.lock().as_ref().map(poll);
             match polling {
                 Some(polling) => tokio::select! {
                     () = polling => return,
+                    () = self.supervise_standby(&client) => return,
                     () = components::until_disabled(&self.namespaces, Component::Dns) => {
                         health.record(NetworkComponent::DnsConfig, &Ok(()));
                     }
@@ -121,6 +114,35 @@ impl ClusterDns {
                 None => components::until_enabled(&self.namespaces, Component::Dns).await,
             }
         }
+    }
+
+    /// Keeps a standby process running until dropped, from when the node has a pod or an earlier one to replace.
+    async fn supervise_standby(&self, client: &Client) {
+        let Some(program) = &self.config.dns_standby else { return std::future::pending().await };
+        if !control::socket_path(&self.config.run_dir).exists() {
+            let on_node = ListParams::fields(format!("spec.nodeName={}", self.config.node_name));
+            let pods = client.cache_with_selectors::<Pod>(on_node);
+            pods.synced().await;
+            let mut changes = pods.subscribe();
+            while pods.is_empty() && changes.next().await.is_some() {}
+        }
+        let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_STANDBY_BACKOFF);
+        loop {
+            let output = match self.spawn_standby(program) {
+                Ok(exited) => exited.await,
+                Err(error) => error.to_string(),
+            };
+            tracing::warn!(%output, "the standby process of cluster DNS has exited or failed to start; retrying");
+            backoff.sleep().await;
+        }
+    }
+
+    /// Returns a future that completes when the process has exited, with its error output.
+    fn spawn_standby(&self, program: &Program) -> io::Result<impl Future<Output = String> + use<>> {
+        let mut running = self.running.lock();
+        let running = running.as_mut().ok_or(io::ErrorKind::NotConnected)?;
+        let link = control::spawn(program, &self.settings, &running.sockets)?;
+        running.standby.insert(link).exited()
     }
 
     /// Attributes the queries from these addresses to a pod.
@@ -140,19 +162,26 @@ impl ClusterDns {
     }
 
     pub fn is_running(&self) -> bool {
-        self.server.lock().is_some()
+        self.running.lock().is_some()
     }
 
     pub fn write_metrics(&self, page: &mut MetricsPage) {
-        if let Some(server) = &*self.server.lock() {
-            server.write_metrics(page);
+        if let Some(running) = &*self.running.lock() {
+            running.server.write_metrics(page);
         }
     }
 
-    /// Stops the server. The address stays for the next agent.
+    /// Stops the server and the standby process. The address stays for the next agent.
     pub async fn stop(&self) {
-        let server = self.server.lock().take();
-        if let Some(server) = server {
+        control::stop(&self.config.run_dir).await;
+        self.stop_for_restart().await;
+    }
+
+    /// Stops the server, and leaves the queries to the standby process. Save the last known state first.
+    pub async fn stop_for_restart(&self) {
+        let running = self.running.lock().take();
+        if let Some(Running { server, standby, .. }) = running {
+            drop(standby);
             server.stop().await;
         }
     }

@@ -14,6 +14,7 @@ use hickory_proto::rr::{
     Name, RData, Record, RecordType,
     rdata::{CNAME, NS, PTR, SOA, SRV, TXT},
 };
+use serde::{Deserialize, Serialize};
 use shared::avoided_nodes::AvoidedNodes;
 use shared::views::{
     endpoint_slice::{Endpoint, EndpointSlice},
@@ -34,7 +35,7 @@ const MAX_SRV_RECORDS: usize = 4096;
 const SCHEMA_VERSION: &str = "1.1.0";
 
 /// The names for which cluster DNS is authoritative.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Zone {
     /// Such as `cluster.local`, in lower case, without a final dot.
     pub domain: String,

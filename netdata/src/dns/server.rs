@@ -1,12 +1,6 @@
 //! The cluster DNS server (UDP and TCP).
 
-use std::{
-    io::ErrorKind,
-    net::{IpAddr, SocketAddr},
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 use api::metrics::MetricsPage;
 use async_trait::async_trait;
@@ -17,37 +11,32 @@ use hickory_proto::{
     serialize::binary::{BinDecoder, BinEncodable, BinEncoder},
 };
 use hickory_server::{
-    Server as Hickory,
     net::{runtime::Time, xfer::Protocol},
     server::{Request, RequestHandler, ResponseHandler, ResponseInfo},
     zone_handler::{MessageResponseBuilder, Queries},
 };
 use k8s_openapi::jiff::Timestamp;
-use nix::libc::{BPF_ABS, BPF_B, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET};
 use parking_lot::{Mutex, RwLock};
-use socket2::{SockFilter, SockRef};
 use tokio::{
     net::{TcpListener, UdpSocket},
-    task::JoinSet,
+    sync::watch,
+    task::JoinHandle,
     time::{sleep, timeout},
 };
 use utils::RuntimeThread;
 
 use super::{
-    LISTEN_PORT,
-    corefile::{Corefile, Response, RuleOutcome},
+    corefile::{Response, RuleOutcome},
     custom,
     egress::DnsEgress,
     forward::{Forwarder, Origin, Transport, now, random_u64},
     misses::{Misses, Outcome},
     resolve::{Resolution, Zone, addresses, normalize},
-    tcp,
+    settings::Settings,
+    sockets::Sockets,
+    tcp, udp,
 };
-use crate::{
-    dev::host_names,
-    error::{Error, Result},
-    proxy::index::Index,
-};
+use crate::{dev::host_names, proxy::index::Index};
 
 /// Caps UDP responses whatever the client advertises, because fragments are often dropped.
 const MAX_UDP_RESPONSE_BYTES: u16 = 1232;
@@ -62,60 +51,57 @@ const HOME_SUFFIXES: [&str; 5] = [".home", ".home.arpa", ".lan", ".local", ".loc
 /// The shared Service index. `None` until the caches have synced.
 pub type SharedIndex = Arc<RwLock<Option<Index>>>;
 
-/// Running cluster DNS. Dropping it closes the listeners.
+/// Running cluster DNS. Dropping it ends the queries in flight.
 pub struct Server {
-    /// Serves UDP.
-    server: Hickory<Handler>,
-    tcp_task: JoinSet<()>,
+    /// Never sent on. Dropping it makes `task` answer the queries in flight, and end.
+    stop: watch::Sender<()>,
+    task: JoinHandle<()>,
     forwarder: Arc<Forwarder>,
     /// The thread that serves the sockets, kept for as long as the server runs.
-    _worker: RuntimeThread,
+    worker: RuntimeThread,
 }
 
-/// With `BIND_RETRY_INTERVAL`, binding is retried for one second in total while the address is in use.
-const BIND_ATTEMPTS: usize = 50;
-const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// How long queries wait in the sockets for the index of a starting agent, before cluster names get SERVFAIL. Resolvers
+/// give up after that time.
+const INDEX_TIMEOUT: Duration = Duration::from_secs(5);
+const INDEX_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Lets a query in flight fail over to a second upstream server.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Server {
-    /// Listens on `zone.server`, which must be assigned to this host. `resolv_conf` lists the upstream servers.
+    /// Serves copies of the sockets, from when the index exists.
     pub(super) async fn start(
-        node_name: &str,
-        zone: Zone,
+        settings: &Settings,
+        sockets: &Sockets,
         index: SharedIndex,
-        resolv_conf: PathBuf,
         misses: Arc<Mutex<Misses>>,
         egress: Arc<DnsEgress>,
-        corefile: Corefile,
-    ) -> Result<Server> {
-        let address = zone.server;
-        let bind_address = SocketAddr::from((address, LISTEN_PORT));
-        let listen_error =
-            |protocol| move |source| Error::DnsListen { address: bind_address, protocol, source: Arc::new(source) };
-        let udp = bind_with_retry(|| UdpSocket::bind(bind_address)).await.map_err(listen_error("UDP"))?;
-        drop_responses(&udp).map_err(listen_error("UDP"))?;
-        let listener = bind_with_retry(|| TcpListener::bind(bind_address)).await.map_err(listen_error("TCP"))?;
-        let forwarder = Arc::new(Forwarder::new(address, resolv_conf));
-        forwarder.configure(corefile);
+    ) -> io::Result<Server> {
+        let forwarder = Arc::new(Forwarder::new(settings.zone.server, settings.resolv_conf.clone()));
+        // Both restrict what is forwarded, so they apply from the first query.
+        egress.restore().await;
+        forwarder.configure(custom::load(&settings.saved_config()).await);
+        if let Some(ips) = &settings.dev_host_ips {
+            forwarder.dev_host_ips.get_or_init(|| ips.clone());
+        }
         let handler = Handler {
-            node_name: node_name.into(),
-            zone: Arc::new(zone),
+            node_name: settings.node_name.as_str().into(),
+            zone: Arc::new(settings.zone.clone()),
             index,
             forwarder: Arc::clone(&forwarder),
             misses,
             egress,
         };
-        let mut server = Hickory::new(handler.clone());
-        let worker = RuntimeThread::start("dns").map_err(listen_error("UDP"))?;
-        // Re-register the sockets with the worker's runtime, so that queries are served on its thread.
-        let runtime = worker.handle.enter();
-        server.register_socket(udp.into_std().and_then(UdpSocket::from_std).map_err(listen_error("UDP"))?);
-        let listener = listener.into_std().and_then(TcpListener::from_std).map_err(listen_error("TCP"))?;
-        let mut tcp_task = JoinSet::new();
-        tcp_task.spawn(tcp::serve(listener, handler, tcp::LIMITS));
-        drop(runtime);
-        Ok(Server { server, tcp_task, forwarder, _worker: worker })
+        let worker = RuntimeThread::start("dns")?;
+        let (socket, listener) = {
+            // Register the sockets with the worker's runtime, so that queries are served on its thread.
+            let _runtime = worker.handle.enter();
+            (UdpSocket::from_std(sockets.udp.try_clone()?)?, TcpListener::from_std(sockets.tcp.try_clone()?)?)
+        };
+        let (stop, stopped) = watch::channel(());
+        let task = worker.handle.spawn(serve(socket, listener, handler, stopped));
+        Ok(Server { stop, task, forwarder, worker })
     }
 
     /// Keeps the custom DNS configuration, such as stub domains, current until dropped. `last_known` persists it for a
@@ -130,52 +116,33 @@ impl Server {
         custom::poll(Arc::clone(&self.forwarder), client, recorder, last_known, health)
     }
 
-    /// Resolves the [`host_names`] to these addresses from now on.
-    pub(super) fn serve_dev_host(&self, ips: &[IpAddr]) {
-        self.forwarder.dev_host_ips.get_or_init(|| ips.to_vec());
-    }
-
     pub fn write_metrics(&self, page: &mut MetricsPage) {
         self.forwarder.metrics.write(page, self.forwarder.cache_len());
     }
 
-    /// Stops the server and releases its address.
-    pub async fn stop(mut self) {
-        let _ = timeout(SHUTDOWN_TIMEOUT, self.tcp_task.shutdown()).await;
-        if let Ok(Err(error)) = timeout(SHUTDOWN_TIMEOUT, self.server.shutdown_gracefully()).await {
-            tracing::debug!(%error, "failed to shut down cluster DNS cleanly");
-        }
+    /// Reads no further query, and waits for the responses to those in flight.
+    pub async fn stop(self) {
+        let Server { stop, task, worker, .. } = self;
+        drop(stop);
+        _ = timeout(DRAIN_TIMEOUT, task).await;
+        drop(worker);
     }
 }
 
-/// Retries while the address is in use, either by an exiting agent or by a forked child that holds our sockets until it
-/// execs.
-async fn bind_with_retry<T, F>(bind: impl Fn() -> F) -> std::io::Result<T>
-where
-    F: Future<Output = std::io::Result<T>>,
-{
-    for _ in 1..BIND_ATTEMPTS {
-        match bind().await {
-            Err(error) if error.kind() == ErrorKind::AddrInUse => sleep(BIND_RETRY_INTERVAL).await,
-            result => return result,
+async fn serve(socket: UdpSocket, listener: TcpListener, handler: Handler, mut stop: watch::Receiver<()>) {
+    let has_index = || handler.index.read().is_some();
+    let indexed = async {
+        while !has_index() {
+            sleep(INDEX_POLL_INTERVAL).await;
         }
+    };
+    tokio::select! {
+        _ = stop.changed() => return,
+        _ = timeout(INDEX_TIMEOUT, indexed) => {}
     }
-    bind().await
-}
-
-/// Attaches a socket filter that drops DNS responses. hickory replies to malformed ones, so two servers could be made
-/// to loop forever.
-fn drop_responses(socket: &UdpSocket) -> std::io::Result<()> {
-    /// Offset of the first flags byte, after the UDP header and the ID.
-    const FLAGS_OFFSET: u32 = 8 + 2;
-    const QR_BIT: u32 = 0x80;
-    SockRef::from(socket).attach_filter(&[
-        SockFilter::new((BPF_LD | BPF_B | BPF_ABS) as u16, 0, 0, FLAGS_OFFSET),
-        SockFilter::new((BPF_JMP | BPF_JSET) as u16, 0, 1, QR_BIT),
-        // The filter returns how many bytes to keep: none of a response, all of a query.
-        SockFilter::new(BPF_RET as u16, 0, 0, 0),
-        SockFilter::new(BPF_RET as u16, 0, 0, u32::MAX),
-    ])
+    let datagrams = udp::serve(socket, handler.clone(), stop.clone());
+    let connections = tcp::serve(listener, handler.clone(), tcp::LIMITS, stop);
+    tokio::join!(datagrams, connections);
 }
 
 #[derive(Clone)]
@@ -531,11 +498,12 @@ mod upstream_tests;
 
 #[cfg(test)]
 mod tests {
-    use std::net::IpAddr;
+    use std::{net::IpAddr, path::PathBuf};
 
     use hickory_proto::rr::rdata::A;
 
     use super::*;
+    use crate::dns::corefile::Corefile;
 
     #[test]
     fn truncates_at_record_boundary_and_sets_tc() {
@@ -594,20 +562,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn socket_filter_drops_responses() {
-        let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
-        drop_responses(&socket).expect("a filter");
-        let local_address = socket.local_addr().expect("an address");
-        // A response (QR bit set), then a query. The first two bytes are the message ID.
-        for flags in [0x81, 0x01] {
-            socket.send_to(&[0, 7, flags, 0], local_address).await.expect("send a datagram");
-        }
-        let mut received = [0; 4];
-        socket.recv(&mut received).await.expect("a datagram");
-        assert_eq!(received, [0, 7, 0x01, 0]);
-    }
-
-    #[tokio::test]
     async fn idle_tcp_connections_are_limited_and_lock_nobody_out() {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -623,7 +577,9 @@ mod tests {
             misses: Arc::default(),
             egress: DnsEgress::unrestricted(),
         };
-        tokio::spawn(tcp::serve(listener, handler, utils::connection_limits::Limits { total: 2, per_client: 1 }));
+        let limits = utils::connection_limits::Limits { total: 2, per_client: 1 };
+        let (_stop, stopped) = watch::channel(());
+        tokio::spawn(tcp::serve(listener, handler, limits, stopped));
         let mut idle = tokio::net::TcpStream::connect(address).await.expect("a connection");
         let mut stream = tokio::net::TcpStream::connect(address).await.expect("a connection");
         assert!(matches!(idle.read(&mut [0]).await, Ok(0) | Err(_)));

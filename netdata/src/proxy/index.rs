@@ -8,8 +8,8 @@ use std::{
 };
 
 use api::net::ip_family::Family;
-use client::Key;
-use k8s_openapi::api::core::v1::Node;
+use client::{Key, object};
+use k8s_openapi::api::core::v1::{Namespace, Node};
 use shared::avoided_nodes::AvoidedNodes;
 use shared::views::{
     endpoint_slice::{Endpoint, EndpointSlice},
@@ -64,6 +64,28 @@ impl ServiceEntry {
 }
 
 impl Index {
+    pub fn new<'a>(
+        services: impl Iterator<Item = Arc<Service>>,
+        slices: impl Iterator<Item = Arc<EndpointSlice>>,
+        namespaces: impl Iterator<Item = &'a Namespace>,
+        nodes: impl Iterator<Item = &'a Node>,
+    ) -> Index {
+        let mut index = Index::default();
+        for service in services {
+            index.set_service(&service.identity.key, Some(Arc::clone(&service)));
+        }
+        for slice in slices {
+            index.set_slice(None, Some(&slice));
+        }
+        for namespace in namespaces {
+            index.set_namespace(object::name(namespace), Exists::Yes);
+        }
+        for node in nodes {
+            index.set_node(object::name(node), Some(node));
+        }
+        index
+    }
+
     pub fn service(&self, key: &Key) -> Option<&Arc<Service>> {
         self.entries.get(key)?.service.as_ref()
     }

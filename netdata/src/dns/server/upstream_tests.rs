@@ -1,11 +1,12 @@
 //! Names outside the cluster domain.
 
-use std::net::IpAddr;
+use std::{net::IpAddr, path::PathBuf};
 
 use hickory_proto::rr::rdata::{A, NULL};
 use serde_json::{from_value, json};
 
 use super::*;
+use crate::dns::corefile::Corefile;
 
 /// Returns a handler whose only upstream serves `example.`, and answers with `data` except for `free.example.`.
 async fn handler(index: Index, data: RData) -> Handler {
@@ -79,6 +80,40 @@ async fn node_names_resolve_and_shadow_nothing() {
         let answers: String = reply.answers.iter().map(|record| record.data.to_string()).collect();
         assert_eq!((reply.code, &*answers), expected, "{name} {kind}");
     }
+}
+
+#[tokio::test]
+async fn stop_answers_queries_in_flight_and_leaves_later_ones_in_the_socket() {
+    let bind = || UdpSocket::bind("127.0.0.1:0");
+    let (upstream, client) = (bind().await.unwrap(), bind().await.unwrap());
+    let handler = handler(Index::default(), RData::A(A::new(192, 0, 2, 1))).await;
+    let stub_domain = format!("example {{\nforward . {}\n}}", upstream.local_addr().unwrap());
+    handler.forwarder.configure(Corefile::parse([("a.server", &*stub_domain)]));
+    let socket = bind().await.unwrap().into_std().unwrap();
+    client.connect(socket.local_addr().unwrap()).await.unwrap();
+    let (stop, stopped) = watch::channel(());
+    let server = tokio::spawn(udp::serve(UdpSocket::from_std(socket.try_clone().unwrap()).unwrap(), handler, stopped));
+    let mut query = Message::query();
+    query.add_query(Query::query(Name::from_ascii("a.example.").unwrap(), RecordType::A));
+    let query = query.to_vec().unwrap();
+
+    // A malformed response, which must get no FORMERR.
+    client.send(&[0, 7, 0x81, 0, 0, 1, 0, 0, 0, 0, 0, 0]).await.unwrap();
+    client.send(&query).await.unwrap();
+    let mut buffer = [0; 512];
+    let (length, forwarder) = upstream.recv_from(&mut buffer).await.unwrap();
+    drop(stop);
+    client.send(&query).await.unwrap();
+    let mut response = Message::from_vec(&buffer[..length]).unwrap();
+    response.metadata.response_code = ResponseCode::NXDomain;
+    upstream.send_to(&response.to_vec().unwrap(), forwarder).await.unwrap();
+    server.await.unwrap();
+
+    let length = client.recv(&mut buffer).await.unwrap();
+    assert_eq!(Message::from_vec(&buffer[..length]).unwrap().metadata.response_code, ResponseCode::NXDomain);
+    let socket = UdpSocket::from_std(socket).unwrap();
+    let length = timeout(Duration::from_secs(30), socket.recv(&mut buffer)).await.expect("a waiting query").unwrap();
+    assert_eq!(&buffer[..length], &query[..]);
 }
 
 /// hickory decodes these records and encodes them again. A changed byte, even the case or the compression of a name,
