@@ -12,13 +12,14 @@ usage: install.sh [--from DIR|URL] [server|agent] [FLAG...]
 
 Fetches the binary for this machine, verifies it against SHA256SUMS and its signature, installs
 the packages nftables and ca-certificates if they are missing, and runs `minik8s install` with
-the other arguments. Run it again to upgrade.
+the other arguments. Run it again to upgrade. It restarts nothing if nothing has changed.
 
   --from DIR|URL  Where the release files are. Defaults to MINIK8S_INSTALL_FROM, then to the
                   directory of this script.
   --binary-only   Install /usr/local/bin/minik8s and no service, as for `minik8s dev`.
                   Without root, install ~/.local/bin/minik8s and no packages.
   --dry-run       Print what would be written, and change nothing.
+  -o json         Print whether anything has changed, as JSON. Not with --binary-only.
 
 The script of a signed release has its publisher's key. The check needs minisign or OpenSSL 3.
 
@@ -131,7 +132,7 @@ install_packages() {
   has nft || set -- nftables
   [ -e /etc/ssl/certs/ca-certificates.crt ] || [ -d /etc/pki ] || set -- "$@" ca-certificates
   [ $# -gt 0 ] || return 0
-  echo "installing $*"
+  echo "installing $*" >&2
   if has apt-get; then
     apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "$@"
   elif has dnf; then
@@ -230,8 +231,12 @@ main() {
 
   $dry_run || ! $is_root || install_packages
   if $binary_only; then
-    mv "$dir/minik8s" "$bin_dir/minik8s"
-    echo "installed $bin_dir/minik8s"
+    if [ -x "$bin_dir/minik8s" ] && cmp -s "$dir/minik8s" "$bin_dir/minik8s" 2>/dev/null; then
+      echo "$bin_dir/minik8s is this binary already"
+    else
+      mv "$dir/minik8s" "$bin_dir/minik8s"
+      echo "installed $bin_dir/minik8s"
+    fi
     if $is_root; then link_for_sudo; else advise_user; fi
   else
     "$dir/minik8s" install "$@"

@@ -1,5 +1,6 @@
 //! Flag definitions, help texts, and the output conventions of all commands.
 
+pub mod change;
 pub mod cluster_choice;
 pub mod features;
 pub mod flags;
@@ -18,5 +19,6 @@ pub mod prompt;
 #[cfg(test)]
 mod reference;
 pub mod service_config;
+pub mod service_inputs;
 pub mod terminal;
 pub mod volumes;

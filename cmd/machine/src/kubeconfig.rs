@@ -18,8 +18,13 @@ use crate::dev::state::State;
 
 /// Merges a cluster into a kubeconfig. Returns whether its context is the current one.
 pub fn merge(destination: &Destination, access: &ClusterAccess, select: Select, reporter: &Reporter) -> Result<bool> {
-    let (name, is_current) = destination.as_owner(|file| merge_into(file, access, select))?;
-    reporter.info(format!("merged cluster {name} into {}", destination.file.display()));
+    let Merged { name, is_current, is_changed } = destination.as_owner(|file| merge_into(file, access, select))?;
+    if is_changed {
+        reporter.record_change();
+        reporter.info(format!("merged cluster {name} into {}", destination.file.display()));
+    } else {
+        reporter.info(format!("{} already has cluster {name}", destination.file.display()));
+    }
     if let Some(alias) = &access.alias {
         let config = destination.as_owner(|file| -> Result<Value> { parse(&input::read(file)?, file) })?;
         let context = config.as_object().and_then(|config| entry(config, "contexts", alias));
@@ -267,8 +272,16 @@ fn upsert(config: &mut Map<String, Value>, list: &str, new: Value) -> Result<()>
     Ok(())
 }
 
-/// Merges `access` into a kubeconfig file. Returns the context's name, and whether that context is current.
-fn merge_into(file: &Path, access: &ClusterAccess, select: Select) -> Result<(String, bool)> {
+#[derive(Debug)]
+struct Merged {
+    /// That of the context.
+    name: String,
+    is_current: bool,
+    is_changed: bool,
+}
+
+/// Merges `access` into a kubeconfig file.
+fn merge_into(file: &Path, access: &ClusterAccess, select: Select) -> Result<Merged> {
     // Replace the target of a symbolic link, not the link.
     let file = file.canonicalize().unwrap_or_else(|_| file.to_owned());
     let display_path = file.display();
@@ -284,10 +297,14 @@ fn merge_into(file: &Path, access: &ClusterAccess, select: Select) -> Result<(St
         Some(text) if !text.trim().is_empty() => parse(text, &file)?,
         _ => Value::Null,
     };
-    let (config, name, selected) =
-        merged(config, access, select).with_context(|| format!("{display_path} was not modified"))?;
-    replace(&file, &yaml(&config)?).with_context(|| format!("write {display_path}"))?;
-    Ok((name, selected))
+    let (updated, name, is_current) =
+        merged(config.clone(), access, select).with_context(|| format!("{display_path} was not modified"))?;
+    let is_private = fs::metadata(&file).is_ok_and(|metadata| metadata.mode() & 0o077 == 0);
+    let is_changed = updated != config || !is_private;
+    if is_changed {
+        replace(&file, &yaml(&updated)?).with_context(|| format!("write {display_path}"))?;
+    }
+    Ok(Merged { name, is_current, is_changed })
 }
 
 /// Replaces a file atomically, with mode 0600.

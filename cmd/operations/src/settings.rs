@@ -1,6 +1,7 @@
 //! Reads the cluster's settings. [`change`] changes them.
 
 pub mod change;
+pub mod settle;
 
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use std::{
     fmt::Display,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -21,7 +21,10 @@ pub trait Presenter: Send + Sync {
 }
 
 #[derive(Clone)]
-pub struct Reporter(Arc<dyn Presenter>);
+pub struct Reporter {
+    presenter: Arc<dyn Presenter>,
+    has_changes: Arc<AtomicBool>,
+}
 
 /// A long step, which ends when this is dropped.
 #[derive(Default)]
@@ -35,7 +38,7 @@ pub struct Progress {
 
 impl Reporter {
     pub fn new(presenter: impl Presenter + 'static) -> Reporter {
-        Reporter(Arc::new(presenter))
+        Reporter { presenter: Arc::new(presenter), has_changes: Arc::default() }
     }
 
     /// For work that no user watches, such as a scheduled backup.
@@ -44,7 +47,16 @@ impl Reporter {
     }
 
     pub fn report(&self, event: Event) {
-        self.0.event(&event);
+        self.presenter.event(&event);
+    }
+
+    /// For an operation that may find all done already: it has changed something, or would have without its dry run.
+    pub fn record_change(&self) {
+        self.has_changes.store(true, Ordering::Relaxed);
+    }
+
+    pub fn has_changes(&self) -> bool {
+        self.has_changes.load(Ordering::Relaxed)
     }
 
     pub fn volume(&self, volume: &impl Display, step: VolumeStep) {
@@ -65,7 +77,7 @@ impl Reporter {
 
     pub fn progress(&self, step: &str, total: u64) -> Progress {
         let progress = Progress { total: Arc::new(total.into()), ..Progress::default() };
-        Progress { _display: self.0.progress(step, &progress), ..progress }
+        Progress { _display: self.presenter.progress(step, &progress), ..progress }
     }
 
     /// Runs `work` on one of the runtime's blocking threads.

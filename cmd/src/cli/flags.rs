@@ -347,8 +347,33 @@ pub struct Report {
     pub output: Output,
 }
 
-#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+// The flags of a command that changes a running cluster, and takes no argument.
+#[derive(Args, Debug)]
+pub struct ClusterChange {
+    #[command(flatten)]
+    pub server: RunningServer,
+    #[command(flatten)]
+    pub output: ChangeOutput,
+}
+
+// See `cli::change`.
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub struct ChangeOutput {
+    /// Output format. The JSON says whether anything has changed.
+    #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
+    pub output: Output,
+}
+
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub struct IgnoreNotFound {
+    /// Succeed if it does not exist.
+    #[arg(long)]
+    pub ignore_not_found: bool,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Output {
+    #[default]
     Text,
     Json,
 }

@@ -8,7 +8,10 @@
 use std::{
     io::{self, ErrorKind, Write},
     path::Path,
-    sync::OnceLock,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use anyhow::{Result, bail};
@@ -26,6 +29,7 @@ const ELLIPSIS: &str = "...";
 const COLUMN_GAP: usize = 3;
 
 static STDOUT_ERROR: OnceLock<io::Error> = OnceLock::new();
+static IS_STDOUT_RESERVED: AtomicBool = AtomicBool::new(false);
 
 /// Replaces `print!`, for text with a layout. It keeps line breaks and tabs, so values need [`escape`] or [`table`].
 macro_rules! out {
@@ -51,7 +55,16 @@ pub fn line(text: &str) -> String {
 }
 
 pub fn write_lines(text: &str) {
-    write_data(escape_lines(text).as_bytes());
+    if IS_STDOUT_RESERVED.load(Ordering::Relaxed) {
+        write_stderr(text);
+    } else {
+        write_data(escape_lines(text).as_bytes());
+    }
+}
+
+/// Sends all further text to standard error, so that standard output has only data.
+pub fn reserve_stdout() {
+    IS_STDOUT_RESERVED.store(true, Ordering::Relaxed);
 }
 
 pub fn write_stderr(text: &str) {

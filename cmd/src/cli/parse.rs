@@ -8,8 +8,10 @@ pub(super) mod cluster_config;
 pub(super) mod command_line;
 mod config_file;
 pub(super) mod disable_hint;
+pub mod kubeconfig_flag;
 mod object;
 pub(super) mod schema;
+pub mod service;
 mod service_repository;
 pub(super) mod setting;
 #[cfg(test)]
@@ -122,6 +124,9 @@ pub(super) fn parse_from(
     if let Some((_, advice)) = k3s::COMMANDS.iter().find(|(name, _)| *name == subcommand) {
         let message = format!("minik8s has no command `{subcommand}`: {advice}\n");
         return Err(clap::Error::raw(ErrorKind::InvalidSubcommand, message));
+    }
+    if subcommand == "install" {
+        return parse_other(&kubeconfig_flag::expand_short(args), environment, report);
     }
     if subcommand == "backup" {
         return parse_other(&service_repository::complete(args, default_config, report)?, environment, report);

@@ -1,28 +1,37 @@
 //! `minik8s install`: runs a server or an agent as a service, or upgrades that service.
 //!
-//! [`plan`] decides which [`files`] to write, and changes nothing. This module writes them, starts the [`service`] and
-//! waits for [`readiness`]. The [`record`] tells the next `install` and `uninstall` what was done.
+//! [`plan`] decides which [`files`] to write and whether the service needs a restart, and changes nothing. This module
+//! writes them, starts the service, and waits for its [`readiness`] and for the [`cluster_settings`]. The [`record`]
+//! tells the next `install` and `uninstall` what was done.
 
+mod cluster_settings;
 mod config_file;
 mod plan;
 mod readiness;
 
-use std::{path::Path, time::Duration};
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use jiff::Timestamp;
 use machine::{
     install::{
         files,
+        inputs::Running,
         record::{self, Role},
         sudo_link,
     },
     kubeconfig::{self, Select, destination::Destination},
     next_start::NextStart,
+    paths::DEFAULT_CONFIG,
 };
 use node::preflight::Necessity;
-use operations::check;
+use operations::{check, settings::settle::Settled};
+use serde_json::{Value, json};
 
-use self::{plan::Plan, readiness::Outcome};
+use self::{cluster_settings::Overridden, plan::Plan, readiness::Outcome};
 use crate::cli::{
     flags,
     output::{errln, out, outln},
@@ -33,35 +42,129 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub async fn run(flags: flags::Install) -> Result<()> {
     let flags = flags.parse_trailing_options().unwrap_or_else(|error| error.exit());
+    let change = flags.output.begin();
     ensure!(flags.dry_run || node::preflight::is_root(), "cannot install a service: run this as root, with sudo");
-    let plan = Plan::new(&flags).map_err(|error| error.downcast().map_or_else(|error| error, exit_with_usage))?;
+    let mut plan = Plan::new(&flags).map_err(|error| error.downcast().map_or_else(|error| error, exit_with_usage))?;
     for file in &plan.ignored_files {
         errln!("note: {file}");
     }
+    if let Some(warning) = &plan.kubeconfig_warning {
+        errln!("warning: {warning}");
+    }
     if flags.dry_run {
         print_plan(&plan);
-        return Ok(());
+        return change.finish(plan.changes_service() || sudo_link::is_needed(), to_json(&plan, &[]));
     }
     if plan.runs_node {
         check_machine(&plan.record.data_dir).await?;
     }
     let timeout = flags.timeout.unwrap_or(DEFAULT_TIMEOUT);
-    let log_command = plan.record.service.log_command();
-    match apply(&plan, timeout).await {
-        Ok(Outcome::Ready) => finish(plan),
-        Ok(Outcome::NotReady(_)) if timeout.is_zero() => {
-            outln!("started the service; follow it with:  {log_command}");
-            Ok(())
+    if let Running::Current { started } = plan.running
+        && !timeout.is_zero()
+        && let Some(obstacle) = readiness::check_running(&plan, started, timeout).await
+    {
+        plan.running = Running::Outdated(format!("it is not ready: {obstacle}"));
+    }
+    let state = if plan.needs_start() { restart(&plan, timeout).await? } else { keep(&plan, timeout).await? };
+    let mut overridden = Vec::new();
+    if let State::Ready(settings) = state {
+        overridden.extend(settings.iter().flat_map(cluster_settings::overridden));
+        finish(&mut plan)?;
+    }
+    change.finish(plan.changes_service() || terminal().has_changes(), to_json(&plan, &overridden))?;
+    report_overridden(&plan, &overridden)
+}
+
+enum State {
+    /// With `--timeout 0`.
+    NotAwaited,
+    /// Has the cluster's settings, on a server.
+    Ready(Option<Settled>),
+}
+
+fn to_json(plan: &Plan, overridden: &[Overridden]) -> Value {
+    let reason = match &plan.running {
+        Running::Stopped => Some("it is not running"),
+        Running::Outdated(reason) => Some(reason.as_str()),
+        Running::Current { .. } => None,
+    };
+    json!({"role": plan.record.role, "restarted": plan.needs_start(), "reason": reason, "overridden": overridden})
+}
+
+/// Fails for a setting that this command was given, since the cluster does not use that.
+fn report_overridden(plan: &Plan, overridden: &[Overridden]) -> Result<()> {
+    let mut ignored = Vec::new();
+    for Overridden { name, command } in overridden {
+        errln!(
+            "warning: {name} of this machine is not used, because the cluster has been given another value. Remove it \
+             from {DEFAULT_CONFIG}, or give it to the cluster:  {command}"
+        );
+        if plan.given_names.contains(name) {
+            ignored.push(format!("--{name}"));
         }
-        Ok(Outcome::NotReady(reason)) => bail!(
+    }
+    ensure!(ignored.is_empty(), "the server runs, but without {}: see the lines above", ignored.join(" and "));
+    Ok(())
+}
+
+/// Leaves the running service alone.
+async fn keep(plan: &Plan, timeout: Duration) -> Result<State> {
+    let service = plan.record.service;
+    outln!("the service already runs with this binary and these settings, and is not restarted");
+    if sudo_link::is_needed() {
+        sudo_link::create(terminal());
+    }
+    if !plan.is_enabled {
+        service.enable()?;
+        outln!("enabled the {} service minik8s", service.name());
+    }
+    if timeout.is_zero() {
+        return Ok(State::NotAwaited);
+    }
+    Ok(State::Ready(cluster_settings::when_ready(plan, timeout).await?))
+}
+
+/// Writes the files and starts the service. Undoes that if the service exits, or the cluster takes its settings back.
+async fn restart(plan: &Plan, timeout: Duration) -> Result<State> {
+    let before = cluster_settings::before_restart(plan, timeout).await?;
+    if let Running::Outdated(reason) = &plan.running {
+        outln!("the service needs a restart: {reason}");
+    }
+    let began = Instant::now();
+    let since = Timestamp::now().as_second();
+    let log_command = plan.record.service.log_command();
+    match apply(plan, timeout).await.map_err(|error| undo(plan, &error))? {
+        _ if timeout.is_zero() => {
+            outln!("started the service; follow it with:  {log_command}");
+            return Ok(State::NotAwaited);
+        }
+        Outcome::NotReady(reason) => bail!(
             "the service is not ready after {} seconds: {reason}. It keeps trying: see `{log_command}`, and then run \
              `minik8s install` again",
             timeout.as_secs()
         ),
-        Err(error) => match roll_back(&plan) {
-            Ok(result) => bail!("{error:#}. {result}"),
-            Err(failure) => bail!("{error:#}. Undoing the changes failed too: {failure:#}"),
-        },
+        Outcome::Ready => {}
+    }
+    let after = cluster_settings::when_ready(plan, timeout.saturating_sub(began.elapsed())).await?;
+    let previous_id = before.as_ref().map_or(0, Settled::last_change_id);
+    if let Some(change) = after.as_ref().and_then(|after| after.taken_back(previous_id, since)) {
+        let reason = change.reason.as_deref().unwrap_or("see the servers' logs");
+        let error = anyhow!("the cluster has taken the change of its settings back: {reason}");
+        // An old value that the cluster did not use would count as a change if it returned to the file.
+        let is_unused = |before: &Settled| change.differences.iter().any(|it| before.overridden().contains(&it.name));
+        if before.as_ref().is_none_or(is_unused) {
+            bail!("{error}. The server runs with the cluster's settings: correct {DEFAULT_CONFIG}");
+        }
+        return Err(undo(plan, &error));
+    }
+    Ok(State::Ready(after))
+}
+
+/// Returns `error` with the result of the rollback.
+fn undo(plan: &Plan, error: &anyhow::Error) -> anyhow::Error {
+    match roll_back(plan) {
+        Ok(result) => anyhow!("{error:#}. {result}"),
+        Err(failure) => anyhow!("{error:#}. Undoing the changes failed too: {failure:#}"),
     }
 }
 
@@ -76,11 +179,17 @@ fn print_plan(plan: &Plan) {
     if sudo_link::is_needed() {
         out!("would link {} to {}\n\n", sudo_link::LINK, record::LOCAL_BINARY);
     }
-    for file in &plan.files {
+    for file in plan.files.iter().filter(|file| file.is_changed()) {
         out!("would write {} (mode {:04o}):\n{}\n", file.path, file.mode, file.redacted_text);
     }
-    outln!("would enable and start the {} service minik8s", plan.record.service.name());
-    for destination in kubeconfigs(plan) {
+    let manager = plan.record.service.name();
+    match &plan.running {
+        Running::Stopped => outln!("would enable and start the {manager} service minik8s"),
+        Running::Outdated(reason) => outln!("would restart the {manager} service minik8s: {reason}"),
+        Running::Current { .. } if plan.is_enabled => outln!("would leave the {manager} service minik8s as it is"),
+        Running::Current { .. } => outln!("would enable the {manager} service minik8s, and not restart it"),
+    }
+    for destination in kubeconfigs(plan).iter().filter(|it| !plan.record.kubeconfigs.contains(it)) {
         outln!("would add the cluster to {}", destination.file.display());
     }
 }
@@ -154,7 +263,7 @@ fn roll_back(plan: &Plan) -> Result<&'static str> {
 }
 
 /// Gives the user a kubeconfig, and prints the next steps.
-fn finish(mut plan: Plan) -> Result<()> {
+fn finish(plan: &mut Plan) -> Result<()> {
     if plan.previous.as_ref().is_some_and(|previous| !previous.is_packaged) && plan.record.is_packaged {
         // It would hide the package's binary on the PATH.
         files::remove(record::LOCAL_BINARY)?;
@@ -164,13 +273,15 @@ fn finish(mut plan: Plan) -> Result<()> {
         return Ok(());
     }
     let access = kubeconfig::read_admin(&plan.record.data_dir)?;
-    for destination in kubeconfigs(&plan) {
+    for destination in kubeconfigs(plan) {
         let is_new = !plan.record.kubeconfigs.contains(&destination);
         let select = if is_new { Select::Always } else { Select::IfNone };
         kubeconfig::merge(&destination, &access, select, terminal())
             .context("the server runs, but you have no kubeconfig for it; `minik8s kubeconfig` prints one")?;
-        plan.record.kubeconfigs.extend(is_new.then_some(destination));
-        plan.record.save()?;
+        if is_new {
+            plan.record.kubeconfigs.push(destination);
+            plan.record.save()?;
+        }
     }
     out!("{}", kubeconfig::missing_kubectl_hint());
     outln!("try it:      kubectl get nodes");

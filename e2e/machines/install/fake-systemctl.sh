@@ -11,6 +11,15 @@ start)
   echo $! >/run/service.pid
   ;;
 stop) ! is_running || { kill "$(cat /run/service.pid)" && flock /run/service.lock true; } ;;
-show) if is_running; then echo SubState=running; else echo SubState=auto-restart; fi ;;
+enable) touch /run/service.enabled ;;
+disable) rm -f /run/service.enabled ;;
+show)
+  if is_running; then
+    printf 'SubState=running\nMainPID=%s\n' "$(cat /run/service.pid)"
+  else
+    echo SubState=auto-restart
+  fi
+  [ ! -e /run/service.enabled ] || echo UnitFileState=enabled
+  ;;
 --identifier) cat /run/service.log ;;
 esac

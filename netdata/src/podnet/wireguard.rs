@@ -64,6 +64,9 @@ pub const PORT: u16 = 51820;
 
 /// Higher than the bridge route's, so that the bridge wins even if the podCIDR equals the cluster CIDR.
 const ROUTE_METRIC: u32 = 2048;
+/// These two are relative to the data directory.
+const KEY_FILE: &str = "network/wireguard.key";
+const PUBLIC_SCOPE_MARKER: &str = "network/wireguard-public";
 
 /// Checks for `--wireguard` that the kernel supports WireGuard and that the port is available. Changes nothing.
 pub async fn check(names: &Names, port: u16) -> Result<()> {
@@ -283,13 +286,18 @@ fn private_key(path: &Path) -> io::Result<[u8; 32]> {
         .map_err(|_| io::Error::other("the key is not 32 bytes long: delete it to generate a new one"))
 }
 
+/// Whether the key that a node uses has been deleted, so that its next start creates another.
+pub fn lacks_key(data_dir: &Path, has_wireguard_flag: bool) -> bool {
+    (has_wireguard_flag || data_dir.join(PUBLIC_SCOPE_MARKER).exists()) && !data_dir.join(KEY_FILE).exists()
+}
+
 fn key_file(config: &Config) -> PathBuf {
-    config.data_dir.join("network/wireguard.key")
+    config.data_dir.join(KEY_FILE)
 }
 
 /// Path of a file that exists while the key, the rules and the interface are there without `--wireguard`.
 fn public_scope_marker(config: &Config) -> PathBuf {
-    config.data_dir.join("network/wireguard-public")
+    config.data_dir.join(PUBLIC_SCOPE_MARKER)
 }
 
 fn remove_file(path: &Path) -> Result<()> {

@@ -7,8 +7,11 @@ use std::{
     path::Path,
 };
 
+use host::paths::is_same_file;
 use reporting::{Context, Result};
 use utils::AtomicFile;
+
+use crate::{release::sha256_file, updater::process::RUNNING_BINARY};
 
 /// The new content of a file.
 pub struct Replacement {
@@ -63,7 +66,19 @@ pub fn write(path: &str, mode: u32, mut content: impl Read) -> Result<()> {
 }
 
 pub fn copy_own_binary(path: &str) -> Result<()> {
-    write(path, 0o755, fs::File::open("/proc/self/exe").context("cannot read the minik8s binary")?)
+    write(path, 0o755, fs::File::open(RUNNING_BINARY).context("cannot read the minik8s binary")?)
+}
+
+/// Whether `path` is an executable copy of this binary.
+pub fn is_own_binary(path: &Path) -> bool {
+    let own = Path::new(RUNNING_BINARY);
+    let compare = || -> io::Result<bool> {
+        let metadata = fs::metadata(path)?;
+        Ok(metadata.permissions().mode() & 0o100 != 0
+            && metadata.len() == fs::metadata(own)?.len()
+            && sha256_file(path)? == sha256_file(own)?)
+    };
+    is_same_file(path, own) || compare().unwrap_or(false)
 }
 
 /// Succeeds if the file does not exist.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use utils::user::is_rootless;
 
 use super::{
-    files,
+    files, inputs,
     service::{OPENRC_LOG, Service},
     sudo_link,
 };
@@ -103,8 +103,9 @@ impl Installation {
     }
 }
 
-/// Deletes the record, and its directory if that is then empty.
+/// Deletes the records, and their directory if that is then empty.
 pub fn delete() -> Result<()> {
+    files::remove(inputs::FILE)?;
     files::remove(RECORD_FILE)?;
     let _ = fs::remove_dir(CONFIG_DIR);
     Ok(())

@@ -26,6 +26,8 @@ const DEFAULT_MOUNTS: &str = "RequiresMountsFor=/var/lib/minik8s\n";
 pub const OPENRC_LOG: &str = "/var/log/minik8s.log";
 /// How often supervise-daemon has restarted the service.
 const OPENRC_RESTART_COUNT: &str = "/run/openrc/options/minik8s/start_count";
+const OPENRC_PID: &str = "/run/openrc/options/minik8s/child_pid";
+const OPENRC_RUNLEVEL_LINK: &str = "/etc/runlevels/default/minik8s";
 /// Enough for the last few lines.
 const MAX_LOG_BYTES: u64 = 16 << 10;
 
@@ -40,6 +42,17 @@ pub enum Service {
 pub struct Start {
     pub time: Timestamp,
     openrc_log_size: u64,
+}
+
+/// What the service manager reports of the service. The default is that of a service which it does not know.
+#[derive(Default)]
+pub struct Status {
+    /// `None` unless it runs.
+    pub pid: Option<u32>,
+    /// Whether it starts at boot.
+    pub is_enabled: bool,
+    /// Whether the manager has yet to read a change of the definition.
+    pub needs_reload: bool,
 }
 
 #[derive(PartialEq, Eq)]
@@ -125,6 +138,27 @@ impl Service {
         }
     }
 
+    pub fn status(self) -> Status {
+        let parse_pid = |text: &str| text.trim().parse::<u32>().ok().filter(|pid| *pid != 0);
+        match self {
+            Service::Systemd => {
+                let names = "--property=MainPID,UnitFileState,NeedDaemonReload";
+                let properties = run("systemctl", &["show", names, NAME]).unwrap_or_default();
+                let value = |name: &str| properties.lines().find_map(|line| line.strip_prefix(name));
+                Status {
+                    pid: value("MainPID=").and_then(parse_pid),
+                    is_enabled: value("UnitFileState=") == Some("enabled"),
+                    needs_reload: value("NeedDaemonReload=") == Some("yes"),
+                }
+            }
+            Service::OpenRc => Status {
+                pid: parse_pid(&fs::read_to_string(OPENRC_PID).unwrap_or_default()),
+                is_enabled: Path::new(OPENRC_RUNLEVEL_LINK).exists(),
+                needs_reload: false,
+            },
+        }
+    }
+
     pub fn state(self) -> Result<State> {
         match self {
             Service::Systemd => {
@@ -169,6 +203,19 @@ impl Service {
         match self {
             Service::Systemd => format!("journalctl -u {NAME}"),
             Service::OpenRc => format!("tail {OPENRC_LOG}"),
+        }
+    }
+
+    /// The definition, and the files and directories in which users amend it.
+    pub(super) fn definition_paths(self) -> Vec<&'static str> {
+        match self {
+            Service::Systemd => vec![
+                self.path(),
+                "/etc/systemd/system/minik8s.service.d",
+                "/etc/systemd/system/service.d",
+                "/run/systemd/system/minik8s.service.d",
+            ],
+            Service::OpenRc => vec![self.path(), "/etc/conf.d/minik8s"],
         }
     }
 

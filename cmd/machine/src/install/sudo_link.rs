@@ -18,7 +18,10 @@ pub fn is_needed() -> bool {
 /// A failure is only reported, since `/usr` may be read-only.
 pub fn create(reporter: &Reporter) {
     match symlink(LOCAL_BINARY, LINK) {
-        Ok(()) => reporter.info(format!("linked {LINK}, because sudo does not search /usr/local/bin")),
+        Ok(()) => {
+            reporter.record_change();
+            reporter.info(format!("linked {LINK}, because sudo does not search /usr/local/bin"));
+        }
         Err(error) => reporter
             .report(Event::Notice(format!("note: cannot link {LINK}: {error}. Run minik8s as `sudo {LOCAL_BINARY}`"))),
     }

@@ -99,7 +99,7 @@ async fn follow(admin: &AdminClient, id: u64, reporter: &Reporter) -> Result<Cha
 }
 
 /// A server that tries new settings may refuse this user until it takes them back, so that counts as temporary.
-async fn poll(admin: &AdminClient) -> Result<SettingsStatus> {
+pub(super) async fn poll(admin: &AdminClient) -> Result<SettingsStatus> {
     let request = admin.request(Method::GET, paths::CLUSTER_SETTINGS).timeout(POLL_TIMEOUT).without_retries();
     request.fetch_json("get the cluster's settings").await.map_err(|error| match error.kind() {
         Cause::Status { code: StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, .. } => error.into_temporary(),
@@ -107,11 +107,11 @@ async fn poll(admin: &AdminClient) -> Result<SettingsStatus> {
     })
 }
 
-fn has_ended(change: &Change) -> bool {
+pub(super) fn has_ended(change: &Change) -> bool {
     matches!(change.phase, Phase::Applied | Phase::TakenBack)
 }
 
-fn describe_progress(change: &Change, status: &SettingsStatus) -> String {
+pub(super) fn describe_progress(change: &Change, status: &SettingsStatus) -> String {
     if change.phase == Phase::Trying {
         return format!("trying the change on {}", change.server);
     }

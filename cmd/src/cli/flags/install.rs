@@ -4,17 +4,20 @@ use std::{ffi::OsString, time::Duration};
 
 use clap::{Arg, Args, Command, FromArgMatches};
 
-use super::values::duration;
+use super::{ChangeOutput, Output, values::duration};
 
 #[derive(Args, Debug)]
 #[command(override_usage = "minik8s install [server|agent] [OPTIONS] [FLAGS]...")]
 pub struct Install {
-    /// Print the files that would be written, without their secrets, and change nothing.
+    /// Print the files that would change, without their secrets, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// How long to wait until the service is ready. 0 does not wait. Defaults to 5m.
+    /// How long to wait until the service is ready. Before a restart, a server waits as long for a change of the
+    /// cluster's settings to end. 0 does not wait. Defaults to 5m.
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub timeout: Option<Duration>,
+    #[command(flatten)]
+    pub output: ChangeOutput,
     /// `server` or `agent`, and then flags of that command, which are saved in /etc/minik8s/config.yaml. Defaults to
     /// what is installed, or else to `server`. A new server also runs a node, unless --disable-agent is given.
     #[arg(value_name = "FLAGS", allow_hyphen_values = true, trailing_var_arg = true)]
@@ -36,22 +39,31 @@ impl Install {
                 args.push(arg);
                 continue;
             };
-            let is_value_next = option.get_action().takes_values() && !text.contains('=');
+            let is_value_next = option.get_action().takes_values()
+                && !text.contains('=')
+                && (text.starts_with("--") || text.len() == 2);
             own.push(arg);
             if is_value_next {
                 own.extend(remaining.next());
             }
         }
         let trailing = Install::from_arg_matches(&command.try_get_matches_from(own)?)?;
-        Ok(Install { dry_run: self.dry_run || trailing.dry_run, timeout: trailing.timeout.or(self.timeout), args })
+        Ok(Install {
+            dry_run: self.dry_run || trailing.dry_run,
+            timeout: trailing.timeout.or(self.timeout),
+            output: if trailing.output.output == Output::Json { trailing.output } else { self.output },
+            args,
+        })
     }
 }
 
-/// Whether `text` is the option's `--long`, `--long=VALUE` or `-s`.
+/// Whether `text` is the option's `--long`, `--long=VALUE`, `-s` or `-s=VALUE`, or `-s` with one of its possible values.
 fn is_option(text: &str, option: &Arg) -> bool {
     let name = text.split_once('=').map_or(text, |(name, _)| name);
+    let after_short = option.get_short().and_then(|short| name.strip_prefix('-')?.strip_prefix(short));
+    let is_value = |text: &str| option.get_possible_values().iter().any(|value| value.get_name() == text);
     option.get_long().is_some_and(|long| name == format!("--{long}"))
-        || option.get_short().is_some_and(|short| text == format!("-{short}"))
+        || after_short.is_some_and(|rest| rest.is_empty() || is_value(rest))
 }
 
 #[cfg(test)]
@@ -62,7 +74,7 @@ mod tests {
 
     fn parse(args: &str) -> Result<Install, clap::Error> {
         let args = args.split(' ').map(OsString::from).collect();
-        Install { dry_run: false, timeout: None, args }.parse_trailing_options()
+        Install { dry_run: false, timeout: None, output: ChangeOutput::default(), args }.parse_trailing_options()
     }
 
     #[test]
@@ -77,5 +89,15 @@ mod tests {
             assert_eq!(parse(args).expect_err(args).kind(), ErrorKind::DisplayHelp);
         }
         assert!(parse("server --timeout").is_err());
+    }
+
+    #[test]
+    fn output_format_is_no_flag_of_the_service() {
+        for args in ["server -o json --node", "server -o=json --node", "server -ojson --node"] {
+            let install = parse(args).expect(args);
+            assert_eq!(install.output.output, Output::Json, "{args}");
+            assert_eq!(install.args, ["server", "--node"]);
+        }
+        assert!(parse("server -o yaml").is_err());
     }
 }

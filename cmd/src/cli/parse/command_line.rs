@@ -7,6 +7,7 @@ use std::{
 };
 
 use super::{
+    kubeconfig_flag,
     schema::Schema,
     setting::{Report, Setting, Settings, Source},
 };
@@ -56,7 +57,7 @@ fn flags(schema: &Schema, args: &[OsString], report: &mut Report) -> Settings {
                 continue;
             }
         };
-        match text {
+        match text.and_then(|text| kubeconfig_flag::check(&flag, text)) {
             Ok(text) => settings.append(Setting::new(name, text, &flag, Source::CommandLine)),
             Err(message) => report.problem(&flag, message),
         }

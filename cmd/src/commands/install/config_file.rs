@@ -31,7 +31,11 @@ pub fn update(text: &str, settings: &[Setting]) -> Result<String> {
     }
     let document = input::document(text)?;
     let entries = if document.is_null() { &[] } else { document.as_map().context("expected a map of flags")? };
-    let mut pending: Vec<&Setting> = settings.iter().collect();
+    let settings: Vec<&Setting> = settings.iter().filter(|setting| !is_set(entries, setting)).collect();
+    if settings.is_empty() {
+        return Ok(text.to_owned());
+    }
+    let mut pending = settings.clone();
     let (mut updated, mut replaced_keys, mut is_replaced) = (String::new(), Vec::new(), false);
     for (line, number) in text.lines().zip(1..).filter(|(line, _)| !["---", "..."].contains(&line.trim_end())) {
         if let Some(key) = entries.iter().find(|(key, _)| key.line() == number).and_then(|(key, _)| key.as_text()) {
@@ -85,7 +89,7 @@ pub fn redact(text: &str) -> Result<String> {
 
 /// Hides the user information and the query of a URL. The text is not parsed, because a password is often not escaped,
 /// and the address of a database or a proxy often is no valid URL.
-fn redact_url(text: &str) -> String {
+pub fn redact_url(text: &str) -> String {
     let (scheme, rest) = text.split_at(text.find("://").map_or(0, |index| index + "://".len()));
     let is_url = !scheme.is_empty();
     let (user, address) = match rest.rsplit_once('@') {
@@ -100,6 +104,15 @@ fn redact_url(text: &str) -> String {
         Some((address, _)) => format!("{scheme}{user}{address}?{REDACTED}"),
         None => format!("{scheme}{user}{address}"),
     }
+}
+
+/// Whether the file has this value already, in whatever style.
+fn is_set(entries: &[(Node, Node)], setting: &Setting) -> bool {
+    let replaced: Vec<&(Node, Node)> =
+        entries.iter().filter(|(key, _)| key.as_text().is_some_and(|key| replaces(setting, key))).collect();
+    let [(key, value)] = replaced[..] else { return false };
+    let texts = value.as_list().unwrap_or(std::slice::from_ref(value)).iter().map(Node::as_text);
+    key.as_text() == Some(setting.0.as_str()) && texts.eq(setting.1.iter().map(|text| Some(text.as_str())))
 }
 
 fn replaces((new_key, _): &Setting, old_key: &str) -> bool {
@@ -131,6 +144,8 @@ mod tests {
             ("---\r\nbind: x # why\r\n---\r\n", "tls-san", &["a", "b"], "bind: x # why\ntls-san: [\"a\",\"b\"]\n"),
             ("# a\ntls-san:\n- x\n\n# b\nnode: no", "tls-san", &["y"], "# a\ntls-san: \"y\"\n\n# b\nnode: no\n"),
             ("token-file: /t\n", "token", &["010"], "token: \"010\"\n"),
+            ("---\ntls-san:\n- a # why\n- 'b'", "tls-san", &["a", "b"], "---\ntls-san:\n- a # why\n- 'b'"),
+            ("token: a\ntoken-file: /t\n", "token", &["a"], "token: \"a\"\n"),
             ("", "token", &["a\nnode: true"], "token: \"a\\nnode: true\"\n"),
         ] {
             assert_eq!(set(text, key, values).expect(text), expected);

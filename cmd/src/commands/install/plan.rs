@@ -7,25 +7,27 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use clap::CommandFactory;
 use doctor::IgnoredFile;
 use machine::{
     data_dir::{has_data, has_server, reject_k3s_data_dir},
     dev::state::State,
     install::{
         files::{self, Replacement},
+        inputs::{self, Running},
         record::{ENVIRONMENT_FILE, Installation, LOCAL_BINARY, PACKAGED_BINARY, Role},
         service::{self, Service},
     },
     paths::DEFAULT_CONFIG,
     rollback::has_joined,
 };
+use netdata::podnet::wireguard::lacks_key;
 
 use super::config_file::{self, Setting};
 use crate::{
     cli::{
-        flags::{self, Cli, Command},
-        hide_secrets, k3s_files, parse,
+        flags::{self, Command},
+        hide_secrets, k3s_files,
+        parse::{self, kubeconfig_flag},
     },
     wiring::{agent, credential::read_join_token, join},
 };
@@ -40,6 +42,13 @@ pub struct Plan {
     pub previous: Option<Installation>,
     pub files: Vec<Replacement>,
     pub copies_binary: bool,
+    /// Also outdated if this plan writes a file.
+    pub running: Running,
+    /// Whether the service starts at boot already.
+    pub is_enabled: bool,
+    /// The names of the settings that this command was given.
+    pub given_names: Vec<String>,
+    pub kubeconfig_warning: Option<String>,
     /// Whether this sets up a new server. The service refuses any other data directory without a store.
     pub allows_first_start: bool,
     pub creates_data_dir: bool,
@@ -60,7 +69,11 @@ impl Plan {
         let (role, args) = select_role(&flags.args, previous.as_ref())?;
         let (config, command) = configure(role, args, previous.is_none())?;
         let ignored_files = k3s_files::ignored_by(&command);
-        let Daemon { data_dir, storage_dir, runs_node, servers } = validate(command)?;
+        let kubeconfig_warning = match &command {
+            Command::Server(server) => server.kubeconfig.write_kubeconfig.as_deref().and_then(kubeconfig_flag::warning),
+            _ => None,
+        };
+        let Daemon { data_dir, storage_dir, runs_node, lacks_wireguard_key, servers } = validate(command)?;
         if let Some(Installation { data_dir: old_dir, .. }) = &previous {
             ensure!(
                 has_data(&data_dir)? || !has_data(old_dir)?,
@@ -90,20 +103,41 @@ impl Plan {
             is_packaged: own_binary == Path::new(PACKAGED_BINARY),
             kubeconfigs: previous.as_ref().map(|previous| previous.kubeconfigs.clone()).unwrap_or_default(),
         };
-        let files =
+        let files: Vec<Replacement> =
             [Some(config), environment_file()?, Some(service_file(&record, &dirs)?)].into_iter().flatten().collect();
-        let copies_binary = !record.is_packaged && own_binary != Path::new(LOCAL_BINARY);
+        let copies_binary = !record.is_packaged && !files::is_own_binary(Path::new(LOCAL_BINARY));
+        let status = service.status();
+        let changed_file = files.iter().find(|file| file.is_changed()).map(|file| file.path);
+        let running = match copies_binary.then_some(LOCAL_BINARY).or(changed_file) {
+            _ if status.pid.is_none() => Running::Stopped,
+            Some(path) => Running::Outdated(format!("{path} changes")),
+            None if previous.is_none() => Running::Outdated("its installation is not recorded".to_owned()),
+            None if lacks_wireguard_key => Running::Outdated("its WireGuard key was deleted".to_owned()),
+            None => inputs::compare(&status),
+        };
         Ok(Plan {
             record,
             previous,
             files,
             copies_binary,
+            running,
+            is_enabled: status.is_enabled,
+            given_names: parse::service::given_names(role.command(), args),
+            kubeconfig_warning,
             allows_first_start,
             creates_data_dir,
             runs_node,
             servers,
             ignored_files,
         })
+    }
+
+    pub fn needs_start(&self) -> bool {
+        !matches!(self.running, Running::Current { .. })
+    }
+
+    pub fn changes_service(&self) -> bool {
+        self.needs_start() || !self.is_enabled
     }
 }
 
@@ -131,6 +165,7 @@ fn select_role<'a>(args: &'a [OsString], previous: Option<&Installation>) -> Res
 /// Returns the new config file, and the flags that the service will read from it and its drop-ins.
 fn configure(role: Role, args: &[OsString], is_first: bool) -> Result<(Replacement, Command)> {
     let mut settings = parse::explicit_settings(role.command(), args, Path::new(DEFAULT_CONFIG))?;
+    let path_flags = parse::service::path_flags(role.command());
     for (key, values) in &mut settings {
         ensure!(key != "config", "--config cannot be used here: copy that file to {DEFAULT_CONFIG}");
         if let Some(drop_in) = parse::overriding_drop_in(Path::new(DEFAULT_CONFIG), key) {
@@ -138,7 +173,7 @@ fn configure(role: Role, args: &[OsString], is_first: bool) -> Result<(Replaceme
         }
         if config_file::is_secret(key) {
             values.iter().for_each(|secret| hide_secrets::hide(secret));
-        } else if is_path(role, key) {
+        } else if path_flags.contains(key) {
             // The service has another working directory.
             for value in values.iter_mut().filter(|value| !["", "-"].contains(&value.as_str())) {
                 *value = std::path::absolute(&value).with_context(|| format!("--{key}"))?.display().to_string();
@@ -165,18 +200,12 @@ fn configure(role: Role, args: &[OsString], is_first: bool) -> Result<(Replaceme
     Ok((Replacement { redacted_text, ..Replacement::new(DEFAULT_CONFIG, 0o600, text)? }, command))
 }
 
-fn is_path(role: Role, key: &str) -> bool {
-    let cli = Cli::command();
-    let mut flags = cli.find_subcommand(role.command()).into_iter().flat_map(clap::Command::get_arguments);
-    let path_type = clap::builder::ValueParser::path_buf().type_id();
-    flags.any(|flag| flag.get_long() == Some(key) && flag.get_value_parser().type_id() == path_type)
-}
-
 /// What `install` needs to know of the service's flags.
 struct Daemon {
     data_dir: PathBuf,
     storage_dir: Option<PathBuf>,
     runs_node: bool,
+    lacks_wireguard_key: bool,
     servers: Vec<String>,
 }
 
@@ -213,7 +242,8 @@ fn validate(command: Command) -> Result<Daemon> {
         agent::config(data_dir.clone(), node)?.validate()?;
     }
     let storage_dir = node.as_ref().and_then(|node| node.storage.default_local_storage_path.clone());
-    Ok(Daemon { data_dir, storage_dir, runs_node: node.is_some(), servers })
+    let lacks_wireguard_key = node.as_ref().is_some_and(|node| lacks_key(&data_dir, node.encryption.wireguard));
+    Ok(Daemon { data_dir, storage_dir, runs_node: node.is_some(), lacks_wireguard_key, servers })
 }
 
 /// Saves the proxy variables, unless the file exists. Their URLs may contain passwords.

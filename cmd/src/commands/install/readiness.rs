@@ -23,6 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often the reason for the wait is printed, if it has changed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// Spans an election, or a server's turn in a change of the cluster's settings.
+const RUNNING_GRACE: Duration = Duration::from_secs(30);
 
 pub enum Outcome {
     Ready,
@@ -42,10 +44,9 @@ pub async fn wait(plan: &Plan, start: &Start, timeout: Duration) -> Result<Outco
                 bail!("the service exited: {}", problem.unwrap_or_else(|| format!("see `{}`", service.log_command())))
             }
             State::Starting => "it is starting".to_owned(),
-            State::Running => match tokio::time::timeout(PROBE_TIMEOUT, probe(plan, start.time)).await {
-                Ok(Ok(())) => return Ok(Outcome::Ready),
-                Ok(Err(error)) => one_line(&error),
-                Err(_) => "the API server does not respond".to_owned(),
+            State::Running => match obstacle(plan, start.time).await {
+                Some(reason) => reason,
+                None => return Ok(Outcome::Ready),
             },
         };
         if began.elapsed() < next_report {
@@ -59,6 +60,26 @@ pub async fn wait(plan: &Plan, start: &Start, timeout: Duration) -> Result<Outco
             outln!("waiting for the service: {reason}");
         }
         (next_report, last_reported) = ((began.elapsed() + REPORT_INTERVAL).min(timeout), reason);
+    }
+}
+
+/// Waits briefly for a service that this command has not started. Returns why it is not ready, if so.
+pub async fn check_running(plan: &Plan, started: Timestamp, timeout: Duration) -> Option<String> {
+    let began = Instant::now();
+    loop {
+        let reason = obstacle(plan, started).await?;
+        if began.elapsed() >= timeout.min(RUNNING_GRACE) {
+            return Some(reason);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns `None` if the service is ready.
+async fn obstacle(plan: &Plan, started: Timestamp) -> Option<String> {
+    match tokio::time::timeout(PROBE_TIMEOUT, probe(plan, started)).await {
+        Ok(result) => result.err().map(|error| one_line(&error)),
+        Err(_) => Some("the API server does not respond".to_owned()),
     }
 }
 

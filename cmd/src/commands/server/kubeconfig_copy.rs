@@ -14,7 +14,7 @@ use tempfile::NamedTempFile;
 use tokio::sync::watch;
 use utils::{AtomicFile, user::find_group_id};
 
-use crate::cli::flags::WriteKubeconfig;
+use crate::cli::{flags::WriteKubeconfig, parse::kubeconfig_flag};
 
 /// For retries. A new admin certificate is copied at once.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
@@ -32,6 +32,10 @@ impl KubeconfigCopy {
         let WriteKubeconfig { write_kubeconfig: path, write_kubeconfig_mode: mode, write_kubeconfig_group: group } =
             flags;
         if path.is_none() && mode.is_none() && group.is_none() {
+            return Ok(None);
+        }
+        if let Some(warning) = path.as_deref().and_then(kubeconfig_flag::warning) {
+            tracing::warn!("{warning}");
             return Ok(None);
         }
         let copy = KubeconfigCopy {

@@ -96,7 +96,11 @@ def systemctl(arguments: list[str]) -> None:
             if "--now" in arguments:
                 service.stop()
         case "show":
-            print("SubState=running" if service.is_running() else "SubState=auto-restart")
+            print("UnitFileState=enabled" if service.link.exists() else "UnitFileState=disabled")
+            if service.is_running():
+                print(f"SubState=running\nMainPID={service.pid_file.read_text().strip()}")
+            else:
+                print("SubState=auto-restart")
         case _:
             sys.exit(f"this double has no `systemctl {verb}`")
 

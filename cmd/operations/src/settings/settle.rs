@@ -1,0 +1,125 @@
+//! Waits until no change of the settings restarts servers, for a command that restarts one itself.
+
+use std::time::Duration;
+
+use admin_client::{AdminClient, RETRY_PERIOD};
+use api::cluster_api::{
+    ClusterStatus,
+    cluster_settings::{Change, Phase, SettingsStatus},
+    paths,
+};
+use reporting::{Error, Event, Reporter, Result, ensure};
+use reqwest::{Method, StatusCode};
+use tokio::time::{Instant, sleep};
+
+use super::change::{describe_progress, has_ended, poll};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The server asks the others, of which one may be restarting.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub enum Outcome {
+    Settled(Settled),
+    /// The server keeps no settings for its cluster. See `api::release_0_3_0`.
+    Unsupported,
+    /// The server does not respond, or has no quorum.
+    Unknown(Error),
+}
+
+/// The settings while no change is under way.
+pub struct Settled {
+    /// The name of the server that was asked.
+    server: Option<String>,
+    status: SettingsStatus,
+}
+
+/// Asks only the client's own server. Gives up if that cannot tell for `grace`, or for longer once it has reported a
+/// change, since it may be taking its turn. Fails if a change is still under way after `timeout`.
+pub async fn wait(admin: &AdminClient, timeout: Duration, grace: Duration, reporter: &Reporter) -> Result<Outcome> {
+    let began = Instant::now();
+    let mut give_up_after = grace;
+    let mut last_progress = String::new();
+    loop {
+        match observe(admin).await {
+            Ok((server, status)) => {
+                let Some(change) = status.changes.iter().find(|change| !has_ended(change)) else {
+                    return Ok(Outcome::Settled(Settled { server, status }));
+                };
+                let progress = describe_progress(change, &status);
+                ensure!(
+                    began.elapsed() < timeout,
+                    "a change of the cluster's settings has not ended after {} seconds: {progress}",
+                    timeout.as_secs()
+                );
+                if progress != last_progress {
+                    reporter.report(Event::Notice(format!("waiting for a change of the settings: {progress}")));
+                    last_progress = progress;
+                }
+                give_up_after = began.elapsed() + RETRY_PERIOD;
+            }
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => return Ok(Outcome::Unsupported),
+            Err(error) if began.elapsed() >= give_up_after => return Ok(Outcome::Unknown(error)),
+            Err(_) => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn observe(admin: &AdminClient) -> Result<(Option<String>, SettingsStatus)> {
+    let request = admin.request(Method::GET, paths::STATUS).timeout(STATUS_TIMEOUT).without_retries();
+    let cluster: ClusterStatus = request.fetch_json("get the cluster status").await?;
+    ensure!(cluster.has_leader(), "the cluster has no leader");
+    let own = cluster.members.iter().find(|member| member.id == cluster.id);
+    Ok((own.and_then(|member| member.name.clone()), poll(admin).await?))
+}
+
+impl Settled {
+    /// 0 if there has been none.
+    pub fn last_change_id(&self) -> u64 {
+        self.status.changes.last().map_or(0, |change| change.id)
+    }
+
+    /// The settings for which this server's flags have a value that the cluster does not use.
+    pub fn overridden(&self) -> &[String] {
+        let own = self.status.servers.iter().find(|server| Some(&server.name) == self.server.as_ref());
+        own.map(|server| server.overridden.as_slice()).unwrap_or_default()
+    }
+
+    /// Finds a change that this server's flags have made after the change `previous_id` and since a Unix time, and that
+    /// was taken back.
+    pub fn taken_back(&self, previous_id: u64, since: i64) -> Option<&Change> {
+        let is_own = |change: &Change| change.user.is_none() && Some(&change.server) == self.server.as_ref();
+        let is_new = |change: &Change| change.id > previous_id && change.unix_time() >= since;
+        self.status.changes.iter().find(|change| change.phase == Phase::TakenBack && is_own(change) && is_new(change))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_new_change_by_this_servers_flags_is_its_own() {
+        let change = |id: u64, server: &str, user: Option<&str>, phase: &str| {
+            json!({"id": id, "time": format!("1970-01-01T00:00:0{id}Z"), "server": server, "user": user,
+                "differences": [], "phase": phase})
+        };
+        let status = json!({
+            "servers": [{"name": "b", "overridden": ["encrypt"]}, {"name": "a", "overridden": ["acme-email"]}],
+            "changes": [
+                change(1, "a", None, "TakenBack"),
+                change(2, "b", None, "TakenBack"),
+                change(3, "a", Some("ann"), "TakenBack"),
+                change(4, "a", None, "Applied"),
+            ],
+        });
+        let settled = Settled { server: Some("a".to_owned()), status: serde_json::from_value(status).unwrap() };
+        for (previous_id, since, expected) in [(0, 1, Some(1)), (1, 0, None), (0, 2, None)] {
+            assert_eq!(settled.taken_back(previous_id, since).map(|change| change.id), expected);
+        }
+        assert_eq!(settled.overridden(), ["acme-email"]);
+        assert_eq!(settled.last_change_id(), 4);
+    }
+}
