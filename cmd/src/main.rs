@@ -137,7 +137,9 @@ fn run(mut command: Command) -> anyhow::Result<ExitCode> {
         Command::History(flags) => with_runtime(commands::history::run(flags)),
         Command::Console(flags) => with_runtime(commands::console::run(flags)),
         Command::Drain(flags) => with_runtime(commands::drain::run(flags)),
-        Command::Remove { server, member } => with_runtime(commands::remove::run(server, member)),
+        Command::Remove { server, member, if_absent, output } => {
+            with_runtime(commands::remove::run(server, member, if_absent, output))
+        }
         Command::Trace { server, from, to, output } => with_runtime(commands::trace::run(server, from, to, output)),
         Command::Install(flags) => with_runtime(commands::install::run(flags)),
         Command::Upgrade(flags) => with_runtime(commands::upgrade::run(flags)),

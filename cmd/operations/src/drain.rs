@@ -100,6 +100,9 @@ pub async fn drain(admin: AdminClient, options: DrainOptions, interrupt: Interru
 
     let (state, plan) = drainer.observe().await?;
     let planned = uids(&plan);
+    if state.node(&node).is_some_and(|node| node["spec"]["unschedulable"] != true) {
+        reporter.record_change();
+    }
     drainer.warn_of_trash(&state).await;
     let steps =
         drainer.prepare(state, plan).await.map_err(|error| Error::message(format!("{error}; nothing was changed")))?;
@@ -213,6 +216,9 @@ impl Drainer {
         }
         for pod in &evictions {
             self.reporter.report(eviction::pod_event(pod, PodStep::EvictionPlanned));
+        }
+        if !moves.is_empty() || !evictions.is_empty() {
+            self.reporter.record_change();
         }
         Ok(Steps { moves, evictions, unmovable })
     }

@@ -33,6 +33,14 @@ impl Change {
         }
     }
 
+    /// For a result that must appear only once, such as a token: as `line`, or else in the JSON.
+    pub fn finish_with_line(self, line: &str, details: Value) -> Result<()> {
+        if self.0 == Output::Text {
+            outln!("{line}");
+        }
+        self.finish(true, details)
+    }
+
     /// For an operation that records its changes with [`terminal`].
     pub fn finish_operation(self) -> Result<()> {
         self.finish(terminal().has_changes(), json!({}))

@@ -130,6 +130,10 @@ pub enum Command {
         /// Name, address or ID of the server, as shown by `minik8s status`.
         #[arg(value_name = "SERVER")]
         member: String,
+        #[command(flatten)]
+        if_absent: IgnoreNotFound,
+        #[command(flatten)]
+        output: ChangeOutput,
     },
     /// Stop minik8s and its pods on this machine. Releases their mounts and network, and deletes no data.
     Stop {
@@ -247,6 +251,9 @@ pub struct Kubeconfig {
     /// --advertise-address or --bind address if one is set, and otherwise to 127.0.0.1.
     #[arg(long, value_name = "URL")]
     pub server: Option<String>,
+    /// Output format of --merge.
+    #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT", requires = "merge")]
+    pub output: Output,
 }
 
 #[derive(Args, Debug)]
@@ -264,6 +271,10 @@ pub struct Uninstall {
     pub force: bool,
     #[command(flatten)]
     pub volumes: RetainedVolumes,
+    #[command(flatten)]
+    pub if_absent: IgnoreNotFound,
+    #[command(flatten)]
+    pub output: ChangeOutput,
 }
 
 #[derive(Args, Clone, Copy, Debug)]
@@ -291,7 +302,7 @@ pub enum EncryptionAction {
     /// Show the encryption keys, the encrypted resources and the progress of a key rotation.
     Status(Report),
     /// Create a new data key and re-encrypt all encrypted resources with it.
-    Rotate(RunningServer),
+    Rotate(ClusterChange),
 }
 
 #[derive(Subcommand, Debug)]
@@ -299,7 +310,7 @@ pub enum SigningAction {
     /// List the signing keys and how long the old ones remain valid.
     Status(Report),
     /// Sign new tokens with a new key. Tokens signed by old keys remain valid.
-    Rotate(RunningServer),
+    Rotate(ClusterChange),
     /// Revoke an old key immediately. Tokens signed by it are rejected, including those of pods until they are
     /// refreshed.
     Forget {
@@ -307,6 +318,10 @@ pub enum SigningAction {
         server: RunningServer,
         /// Key ID, as shown by `signing status`.
         id: String,
+        #[command(flatten)]
+        if_absent: IgnoreNotFound,
+        #[command(flatten)]
+        output: ChangeOutput,
     },
 }
 

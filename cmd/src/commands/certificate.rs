@@ -12,7 +12,7 @@ use utils::text::escape;
 use crate::cli::{
     cluster_choice::Effect,
     flags::{
-        Output, Report,
+        IgnoreNotFound, Output, Report,
         certificate::{CertificateAction, PauseAfter, Revoke, RotateCa},
     },
     output::{self, out, outln},
@@ -60,19 +60,25 @@ async fn list(flags: Report) -> Result<()> {
 }
 
 async fn revoke_certificates(flags: Revoke) -> Result<()> {
+    let change = flags.output.begin();
     let read = |file: &Path| revoke::read_certificate(file).with_context(|| format!("--file {}", file.display()));
     let certificate = flags.file.as_deref().map(read).transpose()?;
     let request = RevokeRequest { ids: flags.serials, user: flags.user, certificate, dry_run: flags.dry_run };
-    Ok(revoke::revoke(&flags.server.connect(Effect::Change)?, request, flags.timeout, terminal()).await?)
+    let revoked = revoke::revoke(&flags.server.connect(Effect::Change)?, request, flags.timeout, terminal()).await;
+    let revoked = IgnoreNotFound { ignore_not_found: flags.ignore_not_found }.filter(revoked)?.unwrap_or_default();
+    let certificates = Vec::from_iter(revoked.iter().map(|it| json!({"serial": it.serial, "user": it.user})));
+    change.finish(terminal().has_changes(), json!({"certificates": certificates}))
 }
 
 async fn rotate_ca(flags: RotateCa) -> Result<()> {
-    let RotateCa { server, until, skip_node, ignore_pods, abort, timeout } = flags;
+    let RotateCa { server, until, skip_node, ignore_pods, abort, timeout, output: format } = flags;
+    let change = format.begin();
     let pause_after = match until {
         Some(PauseAfter::Trust) => Step::Trust,
         Some(PauseAfter::Sign) => Step::Sign,
         None => Step::Done,
     };
     let options = rotate::Options { abort, skip_nodes: skip_node, ignore_pods, pause_after, timeout };
-    Ok(rotate::rotate(&server.connect(Effect::Change)?, options, terminal()).await?)
+    rotate::rotate(&server.connect(Effect::Change)?, options, terminal()).await?;
+    change.finish_operation()
 }

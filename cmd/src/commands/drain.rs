@@ -10,6 +10,7 @@ use operations::{
 use crate::cli::{cluster_choice::Effect, flags::drain::Drain, terminal::terminal};
 
 pub async fn run(flags: Drain) -> Result<()> {
+    let change = flags.output.begin();
     let admin = flags.server.connect(Effect::Change)?;
     let options = DrainOptions {
         node: flags.node,
@@ -29,5 +30,6 @@ pub async fn run(flags: Drain) -> Result<()> {
         },
         dry_run: flags.dry_run.is_some(),
     };
-    Ok(drain(admin, options, Interrupt::Signal, terminal()).await?)
+    drain(admin, options, Interrupt::Signal, terminal()).await?;
+    change.finish_operation()
 }

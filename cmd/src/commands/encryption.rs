@@ -6,8 +6,8 @@ use reqwest::Method;
 
 use crate::cli::{
     cluster_choice::Effect,
-    flags::{EncryptionAction, Output},
-    output,
+    flags::{ClusterChange, EncryptionAction},
+    output::{self, out},
 };
 
 pub async fn run(action: EncryptionAction) -> Result<()> {
@@ -16,9 +16,12 @@ pub async fn run(action: EncryptionAction) -> Result<()> {
             let request = flags.server.connect(Effect::Read)?.request(Method::GET, paths::ENCRYPTION);
             output::report(flags.output, &request.fetch_json("get the encryption status").await?, describe)
         }
-        EncryptionAction::Rotate(server) => {
+        EncryptionAction::Rotate(ClusterChange { server, output: format }) => {
+            let change = format.begin();
             let request = server.connect(Effect::Change)?.request(Method::POST, paths::ROTATE_ENCRYPTION);
-            output::report(Output::Text, &request.fetch_json("rotate the encryption key").await?, describe)
+            let status: EncryptionStatus = request.fetch_json("rotate the encryption key").await?;
+            out!("{}", describe(&status));
+            change.finish(true, serde_json::to_value(status)?)
         }
     }
 }

@@ -5,13 +5,15 @@ use operations::migration::{
     export::{Exported, export},
     report::{self, count},
 };
+use serde_json::json;
 
 use crate::cli::{
     flags::migration::Export,
     output::{out, outln},
 };
 
-pub async fn run(Export { dir, copy, server }: Export) -> Result<()> {
+pub async fn run(Export { dir, copy, server, output }: Export) -> Result<()> {
+    let change = output.begin();
     let options = copy.options()?;
     let admin = server.connect()?;
     let Exported { plan, unread, crd_file } = export(admin.clone(), options, &dir, copy.dry_run).await?;
@@ -31,5 +33,5 @@ pub async fn run(Export { dir, copy, server }: Export) -> Result<()> {
         outln!("  kubectl apply --server-side -f .");
     }
     ensure!(unread.is_empty(), "the export is incomplete: parts of the cluster cannot be read, as listed above");
-    Ok(())
+    change.finish(!plan.steps.is_empty(), json!({"objects": plan.steps.len()}))
 }

@@ -36,9 +36,12 @@ pub async fn run(flags: Image) -> Result<()> {
         Ok(ImageStore::open(&data_dir, Registries::default())?)
     };
     match flags.action {
-        ImageAction::Import { file, local, kubeconfig, context } => {
+        ImageAction::Import { file, local, kubeconfig, context, output: format } => {
+            let change = format.begin();
             let selection = Selection::new(&cluster, kubeconfig.as_deref(), context.as_deref());
-            import::run(&file, &selection, local).await?;
+            let mut names = import::run(&file, &selection, local).await?;
+            names.retain(|name| !name.is_empty());
+            change.finish(true, json!({"images": names}))?;
         }
         ImageAction::Ls { output: Output::Json } => {
             let images = open_store()?.list()?.into_iter();
@@ -55,21 +58,33 @@ pub async fn run(flags: Image) -> Result<()> {
                 rows.for_each(|row| out!("{}\n", row.map(|cell| escape(&cell)).join("\t")));
             }
         }
-        ImageAction::Rm { images: names } => {
+        ImageAction::Rm { images: names, if_absent, output: format } => {
+            let change = format.begin();
             let images = open_store()?;
+            let mut removed = Vec::new();
             for name in names {
-                anyhow::ensure!(
-                    images.remove_with_layers(&name)?,
-                    "image {name} not found: list images with `minik8s image ls`"
-                );
+                if images.remove_with_layers(&name)? {
+                    removed.push(name);
+                } else {
+                    anyhow::ensure!(
+                        if_absent.ignore_not_found,
+                        "image {name} not found: list images with `minik8s image ls`"
+                    );
+                }
             }
+            change.finish(!removed.is_empty(), json!({"images": removed}))?;
         }
-        ImageAction::Gc { all } => collect_garbage(&open_store()?, &data_dir, all)?,
+        ImageAction::Gc { all, output: format } => {
+            let change = format.begin();
+            let (removed, bytes) = collect_garbage(&open_store()?, &data_dir, all)?;
+            change.finish(!removed.is_empty() || bytes > 0, json!({"images": removed, "bytes": bytes}))?;
+        }
     }
     Ok(())
 }
 
-fn collect_garbage(images: &ImageStore, data_dir: &Path, removes_imported: bool) -> Result<()> {
+/// Returns the removed images, and the bytes that were freed.
+fn collect_garbage(images: &ImageStore, data_dir: &Path, removes_imported: bool) -> Result<(Vec<String>, u64)> {
     let required = node::image_gc::required_image_ids(images, data_dir).context("read the node's pods")?;
     let imported = if removes_imported { BTreeSet::new() } else { &images.imported_ids()? - &required };
     let collected = images.gc(&(&required | &imported), GcScope::Unused)?;
@@ -83,7 +98,7 @@ fn collect_garbage(images: &ImageStore, data_dir: &Path, removes_imported: bool)
         let names: Vec<&str> = spared.iter().map(|(id, name)| name_or_id(id, name)).collect();
         outln!("kept: {}, imported and perhaps the only copy; --all removes them", names.join(", "));
     }
-    Ok(())
+    Ok((collected.images, collected.bytes))
 }
 
 /// Explains why images were kept. `images` are (ID, name) pairs, and `archived` has the IDs of those loaded from
@@ -125,6 +140,12 @@ fn has_image_store(data_dir: &Path) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::flags::{ChangeOutput, IgnoreNotFound};
+
+    fn remove(ignore_not_found: bool) -> ImageAction {
+        let if_absent = IgnoreNotFound { ignore_not_found };
+        ImageAction::Rm { images: vec!["x".to_owned()], if_absent, output: ChangeOutput::default() }
+    }
 
     fn flags(data_dir: &Path, action: ImageAction) -> Image {
         Image { data_dir: Some(data_dir.to_owned()), name: None, action }
@@ -166,8 +187,8 @@ mod tests {
         let dir = root.path().join("none");
         for action in [
             ImageAction::Ls { output: Output::Text },
-            ImageAction::Gc { all: false },
-            ImageAction::Rm { images: vec!["x".to_owned()] },
+            ImageAction::Gc { all: false, output: ChangeOutput::default() },
+            remove(true),
         ] {
             let error = run(flags(&dir, action)).await.expect_err("no node has run here").to_string();
             assert!(error.contains("no node") && error.contains("none"), "{error}");
@@ -175,11 +196,17 @@ mod tests {
         }
         ImageStore::open(&dir, Registries::default()).expect("create the image store");
         run(flags(&dir, ImageAction::Ls { output: Output::Text })).await.expect("listed");
-        let import =
-            ImageAction::Import { file: root.path().to_owned(), local: false, kubeconfig: None, context: None };
+        let import = ImageAction::Import {
+            file: root.path().to_owned(),
+            local: false,
+            kubeconfig: None,
+            context: None,
+            output: ChangeOutput::default(),
+        };
         let error = run(flags(&dir, import)).await.expect_err("refused").to_string();
         assert!(error.contains("is a directory: tar -C "), "{error}");
-        let error = run(flags(&dir, ImageAction::Rm { images: vec!["x".to_owned()] })).await.expect_err("refused");
+        let error = run(flags(&dir, remove(false))).await.expect_err("refused");
         assert!(error.to_string().contains("image x not found"), "{error}");
+        run(flags(&dir, remove(true))).await.expect("it is absent already");
     }
 }

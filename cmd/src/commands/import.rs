@@ -11,6 +11,7 @@ use operations::migration::{
     report::{self, count},
     volumes::stop,
 };
+use serde_json::json;
 use utils::text::{self, escape};
 
 use crate::cli::{
@@ -22,14 +23,29 @@ use crate::cli::{
 };
 
 pub async fn run(flags: Import) -> Result<()> {
+    let change = flags.output.begin();
     match &flags.save {
-        Some(file) => save(&flags, file).await,
-        None if flags.start_source => start_source(&flags).await,
-        None => import(&flags).await,
+        Some(file) => {
+            save(&flags, file).await?;
+            change.finish(true, json!({"file": file.to_string_lossy()}))
+        }
+        None if flags.start_source => {
+            let started = start_source(&flags).await?;
+            change.finish(started > 0, json!({"started": started}))
+        }
+        None => {
+            let Counts { imported, not_copied } = import(&flags).await?;
+            change.finish(imported > 0, json!({"objects": imported, "notCopied": not_copied}))
+        }
     }
 }
 
-async fn import(flags: &Import) -> Result<()> {
+struct Counts {
+    imported: usize,
+    not_copied: usize,
+}
+
+async fn import(flags: &Import) -> Result<Counts> {
     let options = flags.copy.options()?;
     let origin = match &flags.from {
         Some(file) => Origin::File(file.clone()),
@@ -80,7 +96,7 @@ async fn import(flags: &Import) -> Result<()> {
         outln!("Not copied: {}, as listed above.", count(remaining));
     }
     ensure!(unread.is_empty(), "the import is incomplete: parts of the source cannot be read, as listed above");
-    Ok(())
+    Ok(Counts { imported: writes, not_copied: remaining })
 }
 
 async fn apply(import: &mut import::Import, writes: usize) -> Result<()> {
@@ -123,17 +139,19 @@ async fn save(flags: &Import, file: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn start_source(flags: &Import) -> Result<()> {
+/// Returns the number of workloads that were started.
+async fn start_source(flags: &Import) -> Result<usize> {
     let source = flags.source().connect().context("--kubeconfig")?;
     let server = escape(source.server());
-    match stop::start(source, &flags.copy.options()?.namespaces, terminal()).await? {
+    let started = stop::start(source, &flags.copy.options()?.namespaces, terminal()).await?;
+    match started {
         0 => outln!("No workload in {server} is stopped by an import."),
-        started => outln!(
+        _ => outln!(
             "Started {} in {server}. Any copies in minik8s keep running, with their own data.",
             text::count(started, "workload")
         ),
     }
-    Ok(())
+    Ok(started)
 }
 
 fn print_plan(Preview { source_name, plan, volumes, unread }: &Preview, target: &str, flags: &Import) {

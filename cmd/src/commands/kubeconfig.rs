@@ -2,10 +2,10 @@
 
 use anyhow::{Context, Result, ensure};
 use machine::kubeconfig::{Select, destination::Destination, merge, merged, missing_kubectl_hint, read_admin, yaml};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::cli::{
-    flags::Kubeconfig,
+    flags::{ChangeOutput, Kubeconfig},
     output::{self, out, outln},
     terminal::terminal,
 };
@@ -21,6 +21,7 @@ pub fn run(flags: &Kubeconfig) -> Result<()> {
         output::write_data(yaml(&kubeconfig)?.as_bytes());
         return Ok(());
     }
+    let change = ChangeOutput { output: flags.output }.begin();
     let select = if flags.select { Select::Always } else { Select::IfNone };
     let mut is_current = None;
     // The last one is the user's own.
@@ -35,7 +36,7 @@ pub fn run(flags: &Kubeconfig) -> Result<()> {
         outln!("try it:  kubectl --context {} get nodes", access.name);
         outln!("to switch to it:  kubectl config use-context {}", access.name);
     }
-    Ok(())
+    change.finish(terminal().has_changes(), json!({"context": access.name}))
 }
 
 /// Normalizes a server address to `https://HOST:PORT`. The port defaults to 6443.

@@ -4,20 +4,32 @@ use anyhow::Result;
 use api::cluster_api::{ClusterStatus, Member, paths};
 use operations::status::{endpoint, fetch_status, text};
 use reqwest::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::cli::{cluster_choice::Effect, flags::RunningServer, output::outln};
+use crate::cli::{
+    cluster_choice::Effect,
+    flags::{ChangeOutput, IgnoreNotFound, RunningServer},
+    output::outln,
+};
 
 const NODES: &str = "/api/v1/nodes";
 
-pub async fn run(server: RunningServer, target: String) -> Result<()> {
+pub async fn run(server: RunningServer, target: String, if_absent: IgnoreNotFound, output: ChangeOutput) -> Result<()> {
+    let change = output.begin();
     let server = server.connect(Effect::Change)?;
     // Fetch both before the removal: it drops the member's address, and may remove the server that we query.
     let status: ClusterStatus = fetch_status(&server).await?;
     let nodes: Value = server.request_json(Method::GET, NODES, "list nodes").await?;
-    server.fetch(Method::DELETE, &paths::server(&target), &format!("remove {target}")).await?;
+    let removed = server.fetch(Method::DELETE, &paths::server(&target), &format!("remove {target}")).await;
+    // A name that several servers have is not found either.
+    if status.members.iter().any(|member| is_target(member, &target)) {
+        removed?;
+    } else if if_absent.filter(removed)?.is_none() {
+        return change.finish(false, json!({"nodes": []}));
+    }
     outln!("removed server {target} from the cluster");
-    for node in nodes_of(&status, &target, &nodes) {
+    let nodes = nodes_of(&status, &target, &nodes);
+    for node in &nodes {
         outln!(
             "node {node} has the same address. If it was the server's embedded node, it has stopped too; \
              delete it with:  kubectl delete node {node}"
@@ -28,19 +40,23 @@ pub async fn run(server: RunningServer, target: String) -> Result<()> {
         );
         outln!("if its machine is to rejoin, run neither: `minik8s server reset` there keeps its node and volumes");
     }
-    Ok(())
+    change.finish(true, json!({"nodes": nodes}))
+}
+
+fn is_target(member: &Member, target: &str) -> bool {
+    member.name.as_deref() == Some(target)
+        || member.id == target
+        || member.url.as_deref() == Some(target)
+        || host(member).as_deref() == Some(target)
+}
+
+fn host(member: &Member) -> Option<String> {
+    endpoint(member).map(|endpoint| endpoint.ip().to_string())
 }
 
 /// Returns the nodes that have the same IP address as the server identified by `target`.
 fn nodes_of(status: &ClusterStatus, target: &str, nodes: &Value) -> Vec<String> {
-    let host = |member: &Member| endpoint(member).map(|endpoint| endpoint.ip().to_string());
-    let is_target = |member: &&Member| {
-        member.name.as_deref() == Some(target)
-            || member.id == target
-            || member.url.as_deref() == Some(target)
-            || host(member).as_deref() == Some(target)
-    };
-    let Some(address) = status.members.iter().find(is_target).and_then(host) else {
+    let Some(address) = status.members.iter().find(|member| is_target(member, target)).and_then(host) else {
         return Vec::new();
     };
     let has_address = |node: &&Value| {
@@ -53,8 +69,6 @@ fn nodes_of(status: &ClusterStatus, target: &str, nodes: &Value) -> Vec<String> 
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

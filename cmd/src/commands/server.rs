@@ -53,9 +53,21 @@ use crate::{
 
 pub async fn run(flags: flags::Server, startup_events: Vec<EventNote>) -> Result<()> {
     match &flags.action {
-        Some(ServerAction::Recover { data, force }) => recover::run(&data.data_dir, *force).await,
-        Some(ServerAction::Reset(flags)) => reset::run(flags).await,
-        Some(ServerAction::GenerateKeys { cluster, force }) => generate_keys::run(&cluster.data_dir(), *force),
+        Some(ServerAction::Recover { data, force, output }) => {
+            let change = output.begin();
+            recover::run(&data.data_dir, *force).await?;
+            change.finish(true, serde_json::json!({}))
+        }
+        Some(ServerAction::Reset(flags)) => {
+            let change = flags.output.begin();
+            reset::run(flags).await?;
+            change.finish(true, serde_json::json!({}))
+        }
+        Some(ServerAction::GenerateKeys { cluster, force, output }) => {
+            let change = output.begin();
+            generate_keys::run(&cluster.data_dir(), *force)?;
+            change.finish_operation()
+        }
         None => {
             if let Some(secret) = &flags.agent_token.agent_token {
                 hide_secrets::hide(secret);

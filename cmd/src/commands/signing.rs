@@ -3,29 +3,40 @@
 use anyhow::Result;
 use api::cluster_api::{SigningStatus, paths};
 use reqwest::Method;
+use serde_json::json;
 
 use crate::cli::{
+    change::Change,
     cluster_choice::Effect,
-    flags::{Output, SigningAction},
-    output,
+    flags::{ClusterChange, SigningAction},
+    output::{self, out},
 };
 
 pub async fn run(action: SigningAction) -> Result<()> {
-    let format = if let SigningAction::Status(flags) = &action { flags.output } else { Output::Text };
-    let status = match action {
+    match action {
         SigningAction::Status(flags) => {
-            flags.server.connect(Effect::Read)?.request(Method::GET, paths::SIGNING).fetch_json("list the signing keys")
+            let request = flags.server.connect(Effect::Read)?.request(Method::GET, paths::SIGNING);
+            output::report(flags.output, &request.fetch_json("list the signing keys").await?, describe)
         }
-        SigningAction::Rotate(server) => server
-            .connect(Effect::Change)?
-            .request(Method::POST, paths::ROTATE_SIGNING)
-            .fetch_json("rotate the signing key"),
-        SigningAction::Forget { server, id } => server
-            .connect(Effect::Change)?
-            .request(Method::DELETE, &paths::signing_key(&id))
-            .fetch_json("revoke the signing key"),
-    };
-    output::report(format, &status.await?, describe)
+        SigningAction::Rotate(ClusterChange { server, output: format }) => {
+            let change = format.begin();
+            let request = server.connect(Effect::Change)?.request(Method::POST, paths::ROTATE_SIGNING);
+            finish(change, &request.fetch_json::<SigningStatus>("rotate the signing key").await?)
+        }
+        SigningAction::Forget { server, id, if_absent, output: format } => {
+            let change = format.begin();
+            let request = server.connect(Effect::Change)?.request(Method::DELETE, &paths::signing_key(&id));
+            match if_absent.filter(request.fetch_json::<SigningStatus>("revoke the signing key").await)? {
+                Some(status) => finish(change, &status),
+                None => change.finish(false, json!({})),
+            }
+        }
+    }
+}
+
+fn finish(change: Change, status: &SigningStatus) -> Result<()> {
+    out!("{}", describe(status));
+    change.finish(true, serde_json::to_value(status)?)
 }
 
 /// Formats one line per key, newest first.
@@ -53,8 +64,6 @@ fn describe(status: &SigningStatus) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

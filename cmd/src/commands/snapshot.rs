@@ -18,21 +18,24 @@ use operations::snapshot::{
     restore::{self, Restore},
     s3::RemoteFile,
 };
+use serde_json::json;
 use store::SnapshotSummary;
 use tokio::task::spawn_blocking;
 
 use crate::cli::{
     cluster_choice::Effect,
-    flags::{PassphraseFile, RestoreMode, SnapshotAction},
+    flags::{Output, PassphraseFile, RestoreMode, SnapshotAction},
     output::{errln, outln},
     terminal::terminal,
 };
 
 pub async fn run(action: SnapshotAction) -> Result<()> {
     match action {
-        SnapshotAction::Save { server, secret, s3, file } => {
+        SnapshotAction::Save { server, secret, s3, file, output } => {
+            let change = output.begin();
             let remote = RemoteFile::parse(&file, &s3.settings())?;
             let is_piped = file == Path::new("-");
+            ensure!(!is_piped || output.output == Output::Text, "-o json needs standard output: give a file name");
             ensure!(is_piped || !file.exists(), "{} already exists: choose another name", file.display());
             ensure!(
                 !is_piped || !io::stdout().is_terminal(),
@@ -42,17 +45,23 @@ pub async fn run(action: SnapshotAction) -> Result<()> {
             let server = server.connect(Effect::Read)?;
             let progress = terminal().progress("downloading the snapshot", 0);
             let download = server.download(paths::SNAPSHOT, "take a snapshot", progress).await?;
-            spawn_blocking(move || SnapshotFile { file, remote, passphrase }.save(download)).await??;
+            let name = file.display().to_string();
+            let target = SnapshotFile { file, remote, passphrase };
+            let (SnapshotSummary { revision, keys, .. }, bytes) =
+                spawn_blocking(move || target.save(download)).await??;
+            change.finish(true, json!({"file": name, "revision": revision, "keys": keys, "bytes": bytes}))?;
         }
         SnapshotAction::Ls { s3, folder: Some(folder), output, .. } => ls::remote(folder, &s3.settings(), output)?,
         SnapshotAction::Ls { cluster, secret, folder: None, output, .. } => {
             ls::local(&cluster.data_dir(), passphrase_to_decrypt(&secret)?.as_ref(), output)?
         }
-        SnapshotAction::Restore { mode, cluster, secret, s3, file } => {
+        SnapshotAction::Restore { mode, cluster, secret, s3, file, output } => {
+            let change = output.begin();
             let data_dir = cluster.data_dir();
             let passphrase = passphrase_to_decrypt(&secret)?;
             let remote = RemoteFile::parse(&file, &s3.settings())?;
             spawn_blocking(move || restore_into(&data_dir, &SnapshotFile { file, remote, passphrase }, mode)).await??;
+            change.finish(!mode.keys_only || terminal().has_changes(), json!({}))?;
         }
     }
     Ok(())
@@ -66,12 +75,13 @@ struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    fn save(&self, mut download: Download) -> Result<()> {
+    /// Also returns the size of the file.
+    fn save(&self, mut download: Download) -> Result<(SnapshotSummary, u64)> {
         let passphrase = self.passphrase.as_ref();
         if self.file == Path::new("-") {
             let (contents, bytes) = snapshot::send(download, io::stdout().lock(), passphrase)?;
-            errln!("{}", describe(contents, bytes));
-            return Ok(());
+            errln!("{}", describe(&contents, bytes));
+            return Ok((contents, bytes));
         }
         let mut verifying = None;
         let write = |out: &mut dyn Write| {
@@ -85,8 +95,8 @@ impl SnapshotFile {
         };
         drop(verifying);
         let (contents, bytes) = saved?;
-        outln!("{}: {}", self.file.display(), describe(contents, bytes));
-        Ok(())
+        outln!("{}: {}", self.file.display(), describe(&contents, bytes));
+        Ok((contents, bytes))
     }
 
     /// `pick` takes from a store that was set aside what `parse` reads from an archive.
@@ -125,6 +135,6 @@ fn passphrase_to_decrypt(passphrase_flag: &PassphraseFile) -> Result<Option<Pass
     Ok(passphrase_flag.passphrase_file.as_deref().map(Passphrase::read_to_decrypt).transpose()?)
 }
 
-fn describe(SnapshotSummary { revision, keys, .. }: SnapshotSummary, bytes: u64) -> String {
+fn describe(SnapshotSummary { revision, keys, .. }: &SnapshotSummary, bytes: u64) -> String {
     format!("revision {revision}, {keys} keys, {bytes} bytes")
 }

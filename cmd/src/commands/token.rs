@@ -4,33 +4,45 @@ use anyhow::Result;
 use api::cluster_api::{RotatedToken, TokenList, paths};
 use operations::token::{create, join_command};
 use reqwest::Method;
+use serde_json::json;
 use utils::text::escape;
 
 use crate::cli::{
     cluster_choice::Effect,
-    flags::TokenAction,
+    flags::{ClusterChange, TokenAction},
     output::{self, outln},
 };
 
 pub async fn run(action: TokenAction) -> Result<()> {
     match action {
-        TokenAction::Create { server, ttl, note, print_join_command } => {
+        TokenAction::Create { server, ttl, note, print_join_command, output } => {
+            let change = output.begin();
             let created = create(&server.connect(Effect::Change)?, ttl, &note).await?;
-            outln!("{}", if print_join_command { join_command(&created) } else { created.token });
+            let command = join_command(&created);
+            let mut details = serde_json::to_value(&created)?;
+            details["joinCommand"] = command.as_str().into();
+            change.finish_with_line(if print_join_command { &command } else { &created.token }, details)?;
         }
         TokenAction::Ls(flags) => {
             let request = flags.server.connect(Effect::Read)?.request(Method::GET, paths::TOKENS);
             output::report(flags.output, &request.fetch_json("list the tokens").await?, table)?;
         }
-        TokenAction::Rm { server, id } => {
-            server.connect(Effect::Change)?.fetch(Method::DELETE, &paths::token(&id), "revoke the token").await?;
-            outln!("revoked token {id}");
+        TokenAction::Rm { server, id, if_absent, output } => {
+            let change = output.begin();
+            let server = server.connect(Effect::Change)?;
+            let removed =
+                if_absent.filter(server.fetch(Method::DELETE, &paths::token(&id), "revoke the token").await)?;
+            if removed.is_some() {
+                outln!("revoked token {id}");
+            }
+            change.finish(removed.is_some(), json!({}))?;
         }
-        TokenAction::Rotate(server) => {
+        TokenAction::Rotate(ClusterChange { server, output }) => {
+            let change = output.begin();
             let server = server.connect(Effect::Change)?;
             let rotated: RotatedToken =
                 server.request_json(Method::POST, paths::ROTATE_TOKEN, "rotate the join token").await?;
-            outln!("{}", rotated.token);
+            change.finish_with_line(&rotated.token, serde_json::to_value(&rotated)?)?;
         }
     }
     Ok(())
@@ -53,8 +65,6 @@ fn table(list: &TokenList) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -16,7 +16,7 @@ use utils::text::fractional_size;
 
 use crate::cli::{
     cluster_choice::Effect,
-    flags::undelete::Undelete,
+    flags::{ChangeOutput, undelete::Undelete},
     output, prompt,
     terminal::{self, terminal},
 };
@@ -36,10 +36,15 @@ pub async fn run(flags: Undelete) -> Result<()> {
     if flags.purge {
         let scope = name.map(Scope::One).or(namespace.map(Scope::Namespace)).unwrap_or(Scope::Everything);
         let confirm = |summary: &str| prompt::confirm(summary, "purged", yes);
-        return Ok(purge::purge(admin, &scope, dry_run, confirm, terminal()).await?);
+        let change = ChangeOutput { output: flags.output }.begin();
+        let options = purge::Options { dry_run, ignore_not_found: flags.ignore_not_found };
+        purge::purge(admin, &scope, options, confirm, terminal()).await?;
+        return change.finish_operation();
     }
     if let Some(name) = name {
-        return Ok(restore::restore(admin, &name, &Options { to_claim, allow_empty, dry_run }, terminal()).await?);
+        let change = ChangeOutput { output: flags.output }.begin();
+        restore::restore(admin, &name, &Options { to_claim, allow_empty, dry_run }, terminal()).await?;
+        return change.finish_operation();
     }
     let reporter = terminal::for_format(flags.output);
     let listing = list::list(admin, namespace.as_deref(), &reporter).await?;

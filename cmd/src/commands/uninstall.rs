@@ -1,16 +1,30 @@
 //! `minik8s uninstall`: removes a server, a node, or both from this machine.
 
 use anyhow::{Result, ensure};
-use machine::{data_dir::has_data, install::record::Installation, kubeconfig::destination::Destination};
+use machine::{
+    data_dir::has_data, dev::isolated::isolated_cluster, install::record::Installation,
+    kubeconfig::destination::Destination,
+};
 use operations::uninstall::{self, Volumes, check_membership};
+use serde_json::json;
 
 use crate::cli::{flags::Uninstall, output::outln, service_config, terminal::terminal, volumes::confirm_deletion};
 
 pub async fn run(options: Uninstall) -> Result<()> {
-    match Installation::using(&options.cluster.data_dir())? {
-        Some(installation) => remove_installation(&installation, options).await,
-        None => remove_data(options, Destination::of_user()).await,
+    let change = options.output.begin();
+    let data_dir = options.cluster.data_dir();
+    match Installation::using(&data_dir)? {
+        Some(installation) => remove_installation(&installation, options).await?,
+        None if options.if_absent.ignore_not_found
+            && !has_data(&data_dir)?
+            && isolated_cluster(&data_dir).is_none() =>
+        {
+            outln!("nothing was changed: no minik8s data found in {}", data_dir.display());
+            return change.finish(false, json!({}));
+        }
+        None => remove_data(options, Destination::of_user()).await?,
     }
+    change.finish(true, json!({}))
 }
 
 /// Undoes `install`. The service runs until the user has confirmed.

@@ -23,7 +23,11 @@ use crate::cli::{
 pub async fn run(action: VolumeAction) -> Result<()> {
     match action {
         VolumeAction::Ls { cluster, output } => ls::run(&cluster, output),
-        VolumeAction::Move(flags) => move_claim(flags).await,
+        VolumeAction::Move(flags) => {
+            let change = flags.output.begin();
+            move_claim(flags).await?;
+            change.finish_operation()
+        }
     }
 }
 

@@ -131,6 +131,12 @@ impl Listing {
         id.map_or_else(|| self.latest(cluster), |id| self.by_id(id))
     }
 
+    /// Whether the ID of any backup, also of a damaged one, starts like this.
+    pub fn has_prefix(&self, prefix: &str) -> bool {
+        let ids = self.backups.iter().flat_map(|backup| [backup.id.as_str(), backup.first_id()]);
+        ids.chain(self.damaged.iter().map(String::as_str)).any(|id| id.starts_with(prefix))
+    }
+
     pub(crate) fn by_id(&self, prefix: &str) -> Result<&Backup> {
         let matches = |id: &str| !prefix.is_empty() && id.starts_with(prefix);
         if let Some(id) = self.damaged.iter().find(|id| matches(id)) {

@@ -47,21 +47,21 @@ impl Selection {
     }
 }
 
-/// Restores the store and the server's own volumes into a data directory.
-pub async fn into_data_dir(backup: Selection, target: Target, reporter: &Reporter) -> Result<()> {
+/// Restores the store and the server's own volumes into a data directory. Returns the backup's ID.
+pub async fn into_data_dir(backup: Selection, target: Target, reporter: &Reporter) -> Result<String> {
     let source = backup.open(None, reporter).await?;
-    reporter.blocking(move |reporter| target.restore(&source, reporter)).await
+    reporter.blocking(move |reporter| target.restore(&source, reporter).map(|()| source.id.clone())).await
 }
 
 /// Restores a namespace into a running cluster, or else the volumes that its nodes lack. `node_mapping` has pairs of an
-/// old node and its replacement.
+/// old node and its replacement. Returns the backup's ID.
 pub async fn into_cluster(
     server: AdminClient,
     backup: Selection,
     scope: Option<Scope>,
     node_mapping: Vec<(String, String)>,
     reporter: &Reporter,
-) -> Result<()> {
+) -> Result<String> {
     let (cluster, wanted) = (cluster_id(&server).await?, scope.clone());
     let open = move |reporter: &Reporter| {
         Source::open_for(&backup.repository.open()?, backup.id.as_deref(), Some(&cluster), wanted.as_ref(), reporter)
@@ -69,9 +69,10 @@ pub async fn into_cluster(
     let source = reporter.blocking(open).await?;
     let restorer = volumes::Restorer::new(server, source, node_mapping, reporter).await?;
     match scope {
-        Some(scope) => namespace::restore(&restorer, &scope, reporter).await,
-        None => restorer.restore_missing().await,
+        Some(scope) => namespace::restore(&restorer, &scope, reporter).await?,
+        None => restorer.restore_missing().await?,
     }
+    Ok(restorer.source.id.clone())
 }
 
 fn report_restored(volume: &SavedVolume, reporter: &Reporter) {
@@ -83,6 +84,7 @@ fn report_restored(volume: &SavedVolume, reporter: &Reporter) {
         },
         None => VolumeStep::CreatedEmpty,
     };
+    reporter.record_change();
     reporter.volume(volume, step);
 }
 

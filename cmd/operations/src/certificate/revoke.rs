@@ -3,7 +3,7 @@
 use std::{path::Path, pin::pin, time::Duration};
 
 use admin_client::{AdminClient, KubeContext, RETRY_PERIOD, retry};
-use api::cluster_api::{Pending, RevokeRequest, RevokeResponse, paths};
+use api::cluster_api::{Certificate, Pending, RevokeRequest, RevokeResponse, paths};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use futures_util::TryFutureExt;
 use reporting::{Context, Reporter, Result, bail, ensure};
@@ -17,11 +17,26 @@ use super::{POLL_INTERVAL, REQUEST_TIMEOUT, await_new_kubeconfig};
 
 const ACTION: &str = "revoke the certificate";
 
-pub async fn revoke(admin: &AdminClient, request: RevokeRequest, timeout: Duration, reporter: &Reporter) -> Result<()> {
+/// Returns the selected certificates, of which some may have been revoked before.
+pub async fn revoke(
+    admin: &AdminClient,
+    request: RevokeRequest,
+    timeout: Duration,
+    reporter: &Reporter,
+) -> Result<Vec<Certificate>> {
     let is_dry_run = request.dry_run;
     admin.discover_servers().await;
     let mut request = RevokeRequest { dry_run: true, ..request };
     let selected: RevokeResponse = admin.post(paths::CERTIFICATES, to_value(&request)?, ACTION).await?;
+    // The response does not say whether a certificate from a file is revoked.
+    let known: Vec<Certificate> = match request.certificate {
+        Some(_) => admin.request_json(Method::GET, paths::CERTIFICATES, ACTION).await?,
+        None => selected.certificates.clone(),
+    };
+    let is_revoked = |serial: &str| known.iter().any(|it| it.revoked && it.serial == serial);
+    if !selected.certificates.iter().all(|it| is_revoked(&it.serial)) {
+        reporter.record_change();
+    }
     if !is_dry_run {
         ensure!(
             !selected.includes_caller || admin.kube_context().data_dir.is_some(),
@@ -48,7 +63,7 @@ pub async fn revoke(admin: &AdminClient, request: RevokeRequest, timeout: Durati
         reporter.info(format!("{verb} certificate {} of {}", certificate.serial, escape(&certificate.user)));
     }
     if is_dry_run {
-        return Ok(());
+        return Ok(selected.certificates);
     }
     if selected.includes_caller {
         reporter.info("the server has a new admin kubeconfig: `minik8s kubeconfig` prints it, and --merge installs it");
@@ -62,7 +77,7 @@ pub async fn revoke(admin: &AdminClient, request: RevokeRequest, timeout: Durati
         // A revoked node cannot confirm.
         nodes.retain(|node| !selected.certificates.iter().any(|it| it.user == format!("system:node:{node}")));
         let pending = Pending { servers, nodes, ..Pending::default() };
-        let Some(pending) = pending.describe() else { return Ok(()) };
+        let Some(pending) = pending.describe() else { return Ok(selected.certificates) };
         tokio::select! {
             () = &mut deadline => bail!(
                 "the revocation is stored, but not confirmed by {pending}. A machine that is down or disconnected \

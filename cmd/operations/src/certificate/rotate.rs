@@ -46,6 +46,7 @@ pub async fn rotate(admin: &AdminClient, options: Options, reporter: &Reporter) 
     if options.abort {
         ensure!(step != Step::Done, "--abort: no CA rotation is in progress");
         admin.post::<RotateResponse>(paths::CA, to_value(&request)?, "abort the rotation").await?;
+        reporter.record_change();
         reporter.info("aborted the rotation; the CA is unchanged");
         return Ok(());
     }
@@ -144,6 +145,7 @@ impl Rotation<'_> {
         if status.step < Step::Retire {
             sleep(SETTLE_DELAY).await;
         }
+        self.reporter.record_change();
         let request = RotateRequest { version: status.version, ..self.request.clone() };
         self.admin.post::<RotateResponse>(paths::CA, to_value(&request)?, ACTION).await.map(drop)
     }

@@ -129,6 +129,7 @@ impl<'a> Creator<'a> {
                 if self.dry_run {
                     self.reporter.info(format!("{id}: would be created"));
                 }
+                self.reporter.record_change();
                 self.created += 1;
                 self.server_errors_in_a_row = 0;
                 if [ACCOUNT, CRD].contains(&kind) {

@@ -29,14 +29,21 @@ pub enum Scope {
     One(Name),
 }
 
+#[derive(Clone, Copy)]
+pub struct Options {
+    pub dry_run: bool,
+    /// Succeeds for a name or a namespace of which the trash has nothing.
+    pub ignore_not_found: bool,
+}
+
 /// Purges the nodes, then the servers, once `confirm` has accepted a summary.
 ///
 /// A machine that is not reached does not stop the others, but fails the purge. Repeating it removes the rest.
-/// A name or a namespace of which the trash has nothing fails it too.
+/// A name or a namespace of which the trash has nothing fails it too, by default.
 pub async fn purge(
     admin: AdminClient,
     scope: &Scope,
-    dry_run: bool,
+    Options { dry_run, ignore_not_found }: Options,
     confirm: impl FnOnce(&str) -> Result<()>,
     reporter: &Reporter,
 ) -> Result<()> {
@@ -104,11 +111,13 @@ pub async fn purge(
     failures.iter().for_each(|failure| reporter.failure(failure));
     ensure!(failures.is_empty(), "the purge is incomplete: remove the causes above, and run it again");
     if !is_empty {
+        reporter.record_change();
         return Ok(());
     }
     // This also ends a purge that is repeated for a server that was down.
     let confirmed = "all servers and nodes confirm that nothing is left to purge";
     match (scope, &target) {
+        (Scope::One(_) | Scope::Namespace(_), _) if ignore_not_found => reporter.info(confirmed),
         (Scope::One(name), Some(target)) => bail!("{confirmed}; {}", not_found(&contents, target, name.id.as_deref())),
         (Scope::Namespace(name), _) => bail!("{confirmed} in the namespace {name}: `minik8s undelete` lists the trash"),
         _ => reporter.info("the trash is empty"),

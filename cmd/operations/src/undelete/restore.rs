@@ -160,6 +160,7 @@ async fn find_replacement(cluster: &Cluster, found: &Found) -> Result<Option<Obj
 async fn mark_deployed(cluster: &Cluster, mut record: Value, dry_run: bool, reporter: &Reporter) -> Result<()> {
     helm::mark_deployed(&mut record)?;
     let id = ObjectId::of(&record);
+    reporter.record_change();
     if dry_run {
         reporter.info(format!("{id}: would record the release as deployed"));
         return Ok(());

@@ -108,6 +108,7 @@ impl VolumeRestorer<'_> {
             Data::Retained(volume) => self.reserve(&volume, &claim).await?,
             Data::Unregistered(volume) => self.register(&volume, &claim).await?,
         };
+        reporter.record_change();
         reporter.info(format!("{label}: {} {done}", if self.options.dry_run { "would get" } else { "got back" }));
         Ok(claim)
     }

@@ -37,6 +37,7 @@ pub async fn dry_run(
         reporter.volume(&group, VolumeStep::AlreadyOn { node: to.to_owned() });
     } else {
         check(admin, state, group, Some(to), options).await?;
+        reporter.record_change();
         reporter.volume(group, VolumeStep::WouldMove { from: group.node.clone(), to: to.to_owned() });
     }
     Ok(())
@@ -70,6 +71,7 @@ pub async fn run(
         Some(_) => VolumeStep::Continuing { from, to: to.to_owned() },
         None => VolumeStep::Moving { from, to: to.to_owned() },
     };
+    reporter.record_change();
     reporter.volume(group, start);
     let task = Move { admin, group, options, reporter, lock };
     if let Err(error) = while_locked(&task.lock, advance(&task, cancel)).await {
@@ -91,6 +93,7 @@ pub async fn abort(admin: &AdminClient, group: &Group, force: bool, reporter: &R
         reporter.info(format!("{group}: no move to abort"));
         return Ok(());
     };
+    reporter.record_change();
     let options = &Options::default();
     let task = Move { admin, group, options, reporter, lock: Lock::acquire(admin, group, &to, reporter).await? };
     if !force {

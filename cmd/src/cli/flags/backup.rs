@@ -6,7 +6,7 @@ use api::validation::names;
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::{
-    Output, RestoreMode, RunningServer,
+    ChangeOutput, IgnoreNotFound, Output, RestoreMode, RunningServer,
     repository::{ListBackups, RepositoryArgs},
     values::node_name,
 };
@@ -46,6 +46,8 @@ pub struct CreateBackup {
     pub read_all: bool,
     #[command(flatten)]
     pub server: RunningServer,
+    #[command(flatten)]
+    pub output: ChangeOutput,
 }
 
 #[derive(Args, Debug)]
@@ -104,6 +106,8 @@ pub struct ExtractFiles {
     /// ID of the backup. Defaults to the newest that has the path.
     #[arg(long, value_name = "ID")]
     pub backup: Option<String>,
+    #[command(flatten)]
+    pub output: ChangeOutput,
 }
 
 #[derive(Args, Debug)]
@@ -116,6 +120,10 @@ pub struct RemoveBackups {
     /// Do not prompt for confirmation.
     #[arg(long)]
     pub yes: bool,
+    #[command(flatten)]
+    pub if_absent: IgnoreNotFound,
+    #[command(flatten)]
+    pub output: ChangeOutput,
 }
 
 #[derive(Args, Debug)]
@@ -126,6 +134,8 @@ pub struct ChangePassphrase {
     /// File whose first line is the new passphrase.
     #[arg(long, value_name = "FILE")]
     pub new_passphrase_file: PathBuf,
+    #[command(flatten)]
+    pub output: ChangeOutput,
 }
 
 #[derive(Args, Debug)]
@@ -181,6 +191,8 @@ pub struct RestoreBackup {
     /// The server's --default-local-storage-path, when restoring a cluster.
     #[arg(long, value_name = "DIR", conflicts_with = "running")]
     pub default_local_storage_path: Option<PathBuf>,
+    #[command(flatten)]
+    pub output: ChangeOutput,
 }
 
 #[derive(Args, Debug)]
@@ -209,6 +221,8 @@ pub struct RecoverNode {
     /// Print the age of each claim's backup and its new node, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
+    #[command(flatten)]
+    pub output: ChangeOutput,
 }
 
 pub(super) fn object_name(text: &str) -> Result<String, String> {

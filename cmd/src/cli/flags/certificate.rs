@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
-use super::{Report, RunningServer, values::duration};
+use super::{ChangeOutput, Report, RunningServer, values::duration};
 
 #[derive(Subcommand, Debug)]
 pub enum CertificateAction {
@@ -31,12 +31,17 @@ pub struct Revoke {
     /// Revoke the certificate in this PEM file, or that of this kubeconfig's current context.
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
+    /// Succeed if --user has no certificate.
+    #[arg(long, conflicts_with_all = ["serials", "file"])]
+    pub ignore_not_found: bool,
     /// Only print the certificates that would be revoked.
     #[arg(long)]
     pub dry_run: bool,
     /// How long to wait for all servers and nodes to confirm.
     #[arg(long, default_value = "20s", value_name = "TIME", value_parser = duration)]
     pub timeout: Duration,
+    #[command(flatten)]
+    pub output: ChangeOutput,
 }
 
 #[derive(Args, Debug)]
@@ -58,6 +63,8 @@ pub struct RotateCa {
     /// How long to wait for all servers and nodes to confirm each step.
     #[arg(long, default_value = "2m", value_name = "TIME", value_parser = duration)]
     pub timeout: Duration,
+    #[command(flatten)]
+    pub output: ChangeOutput,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -171,6 +171,8 @@ pub enum DevAction {
         /// Fails in place of asking which cluster is meant.
         #[arg(long, hide = true)]
         yes: bool,
+        #[command(flatten)]
+        output: super::ChangeOutput,
     },
 }
 
@@ -184,6 +186,8 @@ pub struct DevSave {
     pub name: Option<String>,
     #[command(flatten)]
     pub data: DataDir,
+    #[command(flatten)]
+    pub output: super::ChangeOutput,
 }
 
 impl DevSave {

@@ -6,7 +6,7 @@ use api::meta::selector::Selector;
 use clap::Args;
 
 use super::{
-    RunningServer,
+    ChangeOutput, RunningServer,
     values::{duration, node_name},
 };
 
@@ -60,6 +60,8 @@ pub struct Drain {
     #[arg(long, value_name = "STRATEGY", value_parser = ["client"])]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "client")]
     pub dry_run: Option<String>,
+    #[command(flatten)]
+    pub output: ChangeOutput,
 }
 
 fn selector(text: &str) -> Result<Selector, String> {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{LocalCluster, Output};
+use super::{ChangeOutput, IgnoreNotFound, LocalCluster, Output};
 
 #[derive(Args, Debug)]
 pub struct Image {
@@ -34,6 +34,8 @@ pub enum ImageAction {
         /// Context to use, from --kubeconfig or else from kubectl's files.
         #[arg(long, value_name = "NAME")]
         context: Option<String>,
+        #[command(flatten)]
+        output: ChangeOutput,
     },
     /// List the node's images with name, digest and size.
     Ls {
@@ -46,12 +48,18 @@ pub enum ImageAction {
         /// Image names or digests, as shown by `image ls`.
         #[arg(required = true, value_name = "IMAGE")]
         images: Vec<String>,
+        #[command(flatten)]
+        if_absent: IgnoreNotFound,
+        #[command(flatten)]
+        output: ChangeOutput,
     },
     /// Remove unused images to free disk space. Running containers and pulls in progress are not affected.
     Gc {
         /// Also remove unused imported images, which may have no other copy.
         #[arg(long)]
         all: bool,
+        #[command(flatten)]
+        output: ChangeOutput,
     },
 }
 

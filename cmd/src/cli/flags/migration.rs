@@ -15,7 +15,7 @@ use operations::{
     },
 };
 
-use super::{LocalCluster, UserCluster};
+use super::{ChangeOutput, LocalCluster, UserCluster};
 
 #[derive(Args, Debug)]
 pub struct Import {
@@ -61,6 +61,8 @@ pub struct Import {
     /// Do not prompt for confirmation.
     #[arg(short, long)]
     pub yes: bool,
+    #[command(flatten)]
+    pub output: ChangeOutput,
 }
 
 impl Import {
@@ -95,6 +97,8 @@ pub struct Export {
     pub copy: CopyFlags,
     #[command(flatten)]
     pub server: UserCluster,
+    #[command(flatten)]
+    pub output: ChangeOutput,
 }
 
 #[derive(Args, Debug)]

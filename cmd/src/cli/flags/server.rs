@@ -325,6 +325,8 @@ pub enum ServerAction {
         /// Proceed even though writes that were not replicated to this server are lost.
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        output: super::ChangeOutput,
     },
     /// Set a stopped server's store, keys and tokens aside, so that it can join again. Keeps its node and volumes.
     Reset(Reset),
@@ -335,6 +337,8 @@ pub enum ServerAction {
         /// Proceed even though the credentials that depend on the lost keys stop working.
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        output: super::ChangeOutput,
     },
 }
 
@@ -352,6 +356,8 @@ pub struct Reset {
     /// Proceed even if this may be the cluster's only store.
     #[arg(long)]
     pub force: bool,
+    #[command(flatten)]
+    pub output: super::ChangeOutput,
 }
 
 #[derive(Args, Debug)]

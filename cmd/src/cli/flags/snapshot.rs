@@ -6,7 +6,7 @@ use backup::BucketPath;
 use clap::{Args, Subcommand};
 use operations::snapshot::restore;
 
-use super::{LocalCluster, Output, PassphraseFile, RunningServer, repository::S3Args};
+use super::{ChangeOutput, LocalCluster, Output, PassphraseFile, RunningServer, repository::S3Args};
 
 #[derive(Subcommand, Debug)]
 pub enum SnapshotAction {
@@ -20,6 +20,8 @@ pub enum SnapshotAction {
         s3: S3Args,
         /// File or s3://BUCKET/PATH/FILE to create, or - for standard output.
         file: PathBuf,
+        #[command(flatten)]
+        output: ChangeOutput,
     },
     /// List and verify the server's automatic snapshots.
     Ls {
@@ -47,6 +49,8 @@ pub enum SnapshotAction {
         s3: S3Args,
         /// Snapshot file, s3://BUCKET/PATH/FILE or store.before-TIME directory to restore, or - for standard input.
         file: PathBuf,
+        #[command(flatten)]
+        output: ChangeOutput,
     },
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::{LocalCluster, Report, RunningServer, values::duration};
+use super::{ChangeOutput, ClusterChange, IgnoreNotFound, LocalCluster, Report, RunningServer, values::duration};
 
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -30,6 +30,8 @@ pub enum TokenAction {
         /// Print the full `minik8s agent` command instead of only the token.
         #[arg(long)]
         print_join_command: bool,
+        #[command(flatten)]
+        output: ChangeOutput,
     },
     /// List the tokens created by `token create`.
     Ls(Report),
@@ -38,9 +40,13 @@ pub enum TokenAction {
         #[command(flatten)]
         server: RunningServer,
         id: String,
+        #[command(flatten)]
+        if_absent: IgnoreNotFound,
+        #[command(flatten)]
+        output: ChangeOutput,
     },
     /// Replace the permanent agent token in <data-dir>/token and print the new one. This also revokes the 24-hour
     /// tokens that the server and `minik8s token` print. Tokens from `token create` and nodes that have already joined
     /// are not affected.
-    Rotate(RunningServer),
+    Rotate(ClusterChange),
 }

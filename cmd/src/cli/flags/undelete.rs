@@ -37,9 +37,11 @@ pub struct Undelete {
     /// Print what would be done, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// Output format of the list.
+    /// With --purge, succeed if the trash has nothing of KIND/NAME or of the namespace.
+    #[arg(long, requires = "purge")]
+    pub ignore_not_found: bool,
+    /// Output format.
     #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
-    #[arg(conflicts_with_all = ["target", "purge"])]
     pub output: Output,
     #[command(flatten)]
     pub server: RunningServer,

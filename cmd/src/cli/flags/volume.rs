@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use super::{LocalCluster, Output, RunningServer};
+use super::{ChangeOutput, LocalCluster, Output, RunningServer};
 
 #[derive(Subcommand, Debug)]
 pub enum VolumeAction {
@@ -50,4 +50,6 @@ pub struct VolumeMove {
     pub force: bool,
     #[command(flatten)]
     pub server: RunningServer,
+    #[command(flatten)]
+    pub output: ChangeOutput,
 }

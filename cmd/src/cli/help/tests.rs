@@ -7,13 +7,8 @@ use crate::cli::parse;
 const SCREEN_LINES: usize = 24;
 const SCREEN_COLUMNS: usize = 100;
 
-/// The commands that neither list nor report: they run something, change something, or print one value or a stream.
-const WITHOUT_JSON: &str = "install, server recover, server reset, server generate-keys, agent, kubeconfig, \
-    token create, token rm, token rotate, uninstall, dev exec, dev save, dev stop, dev start, dev rm, image import, \
-    image rm, image gc, envtest, console, logs, drain, volume move, remove, backup create, backup restore, \
-    backup get, backup extract, backup rm, backup change-passphrase, \
-    backup recover-node, snapshot save, snapshot restore, import, export, certificate revoke, certificate rotate-ca, \
-    encryption rotate, signing rotate, signing forget, completion, stop";
+/// The commands that have no result to report: they run, start or stop something, or print one value or a stream.
+const WITHOUT_JSON: &str = "agent, dev exec, dev stop, dev start, envtest, console, logs, backup get, completion, stop";
 
 fn all_commands() -> Vec<(String, Command)> {
     let mut all = Vec::new();

@@ -49,7 +49,10 @@ pub fn get(GetObject { target, repository, namespace, backup, .. }: GetObject) -
     Ok(())
 }
 
-pub async fn extract(ExtractFiles { path, repository, namespace, claim, to, backup }: ExtractFiles) -> Result<()> {
+pub async fn extract(
+    ExtractFiles { path, repository, namespace, claim, to, backup, output }: ExtractFiles,
+) -> Result<()> {
+    let change = output.begin();
     let extraction = terminal().blocking(move |reporter| {
         let repository = RepositoryConfig::from(repository).open()?;
         let browser = Browser { repository: &repository, id: backup.as_deref(), reporter };
@@ -57,7 +60,7 @@ pub async fn extract(ExtractFiles { path, repository, namespace, claim, to, back
     });
     let copy = extraction.await?.run(Interrupt::Signal, terminal()).await?;
     outln!("created {}", copy.display());
-    Ok(())
+    change.finish(true, json!({"path": copy.to_string_lossy()}))
 }
 
 fn overview_text(Overview { namespaces, claims, objects, .. }: &Overview, is_of_namespace: bool) -> String {

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use operations::backup::{create::create_on_demand, grouping::EXCLUDE_ANNOTATION};
 use utils::text::size;
 
+use super::inspect::to_json;
 use crate::cli::{
     cluster_choice::Effect,
     flags::backup::CreateBackup,
@@ -11,7 +12,8 @@ use crate::cli::{
     terminal::terminal,
 };
 
-pub async fn run(CreateBackup { repository, read_all, server }: CreateBackup) -> Result<()> {
+pub async fn run(CreateBackup { repository, read_all, server, output }: CreateBackup) -> Result<()> {
+    let change = output.begin();
     let backup = create_on_demand(&server.connect(Effect::Change)?, repository.into(), read_all, terminal()).await?;
     let missing = backup.missing_volumes();
     for volume in missing {
@@ -19,6 +21,7 @@ pub async fn run(CreateBackup { repository, read_all, server }: CreateBackup) ->
     }
     let kind = if backup.incomplete { "incomplete backup" } else { "backup" };
     outln!("created {kind} {}: {}, {} uploaded", backup.short_id(), size(backup.bytes), size(backup.added_bytes));
+    change.finish(true, to_json(&backup))?;
     ensure!(
         missing.is_empty(),
         "backup {} is incomplete: it lacks {} of the volumes, and has the store and all others. To leave a volume out \

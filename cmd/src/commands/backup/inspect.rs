@@ -115,7 +115,7 @@ fn row(backup: &Backup) -> [String; 9] {
     ]
 }
 
-fn to_json(backup: &Backup) -> Value {
+pub fn to_json(backup: &Backup) -> Value {
     json!({
         "id": backup.id,
         "time": time(backup),

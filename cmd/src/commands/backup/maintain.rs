@@ -5,6 +5,7 @@ use std::{path::Path, sync::Arc};
 use anyhow::Result;
 use machine::{install::files, paths::DEFAULT_CONFIG};
 use operations::backup::{delete, passphrase, repository::RepositoryConfig};
+use serde_json::json;
 use tokio::runtime::Handle;
 use utils::text::count;
 
@@ -21,9 +22,18 @@ use crate::cli::{
     terminal::terminal,
 };
 
-pub fn remove(RemoveBackups { ids, repository, yes }: RemoveBackups) -> Result<()> {
+pub fn remove(RemoveBackups { mut ids, repository, yes, if_absent, output }: RemoveBackups) -> Result<()> {
+    let change = output.begin();
     let config = RepositoryConfig::from(repository);
     let repository = Arc::new(config.open()?);
+    if if_absent.ignore_not_found {
+        let listing = repository.list()?;
+        ids.retain(|id| listing.has_prefix(id));
+    }
+    if ids.is_empty() {
+        outln!("nothing was changed: the repository has no such backup");
+        return change.finish(false, json!({"ids": []}));
+    }
     let plan = delete::plan(&repository, &ids)?;
     for volume in &plan.last_copies {
         terminal().warning(format!("this deletes the last copy of {volume}"));
@@ -45,10 +55,12 @@ pub fn remove(RemoveBackups { ids, repository, yes }: RemoveBackups) -> Result<(
              one of its servers"
         ));
     }
-    Ok(applied?)
+    applied?;
+    change.finish(true, json!({"ids": plan.ids}))
 }
 
-pub fn change_passphrase(ChangePassphrase { repository, new_passphrase_file }: ChangePassphrase) -> Result<()> {
+pub fn change_passphrase(ChangePassphrase { repository, new_passphrase_file, output }: ChangePassphrase) -> Result<()> {
+    let change = output.begin();
     let config = RepositoryConfig::from(repository);
     // The settings may all be in drop-ins.
     let text = files::read(DEFAULT_CONFIG).ok().flatten().unwrap_or_default();
@@ -60,5 +72,5 @@ pub fn change_passphrase(ChangePassphrase { repository, new_passphrase_file }: C
     outln!("changed the passphrase: keep a copy of the new one outside the cluster");
     let servers = if schedule_file.is_some() { "each other server" } else { "each server" };
     outln!("on {servers} that backs up to this repository, write it to the --backup-passphrase-file now");
-    Ok(())
+    change.finish(true, json!({}))
 }

@@ -10,6 +10,7 @@ use operations::{
     },
     eviction::describe_pod,
 };
+use serde_json::json;
 use utils::text::size;
 
 use crate::cli::{
@@ -21,6 +22,13 @@ use crate::cli::{
 };
 
 pub async fn run(flags: RestoreBackup) -> Result<()> {
+    let change = flags.output.begin();
+    let id = restore_backup(flags).await?;
+    change.finish(terminal().has_changes(), json!({"id": id}))
+}
+
+/// Returns the ID of the backup.
+async fn restore_backup(flags: RestoreBackup) -> Result<String> {
     let RestoreBackup { id, repository, server, namespace, claim, to_claim, overwrite, .. } = flags;
     let backup = Selection { repository: repository.into(), id };
     if !flags.volumes && namespace.is_none() {
@@ -35,6 +43,7 @@ pub async fn run(flags: RestoreBackup) -> Result<()> {
 }
 
 pub async fn recover_node(flags: RecoverNode) -> Result<()> {
+    let change = flags.output.begin();
     let RecoverNode { node, repository, server, to, backup, allow_empty, yes, dry_run, .. } = flags;
     let admin = server.connect(Effect::change(yes))?;
     let summary = format!("The claims lose all changes since their backups. Node {node} must be powered off.");
@@ -43,8 +52,9 @@ pub async fn recover_node(flags: RecoverNode) -> Result<()> {
         prompt::confirm(&summary, "changed", yes || dry_run)
     };
     let backup = Selection { repository: repository.into(), id: backup };
-    Ok(lost_node::recover(admin, backup, lost_node::Options { node, to, allow_empty, dry_run }, review, terminal())
-        .await?)
+    lost_node::recover(admin, backup, lost_node::Options { node, to, allow_empty, dry_run }, review, terminal())
+        .await?;
+    change.finish_operation()
 }
 
 fn print_plan(plan: &lost_node::Plan) {

@@ -1,6 +1,9 @@
 //! The subcommands of `minik8s dev`.
 
-use std::{path::Path, process::Command};
+use std::{
+    path::Path,
+    process::{Command, Stdio},
+};
 
 use anyhow::{Context, Result, ensure};
 use dev_cluster::{
@@ -25,7 +28,11 @@ pub async fn run(action: DevAction) -> Result<()> {
     match action {
         DevAction::Ls { cluster, output } => list(&cluster, output),
         DevAction::Exec { cluster, command } => exec::run(&cluster, &command),
-        DevAction::Save(save) => Ok(saved::save(&save.cluster().data_dir()?, &save.file, terminal()).await?),
+        DevAction::Save(save) => {
+            let change = save.output.begin();
+            saved::save(&save.cluster().data_dir()?, &save.file, terminal()).await?;
+            change.finish(true, json!({"file": save.file.to_string_lossy()}))
+        }
         DevAction::Stop { cluster, node: None } => Ok(manage::stop(&cluster.data_dir()?, terminal()).await?),
         DevAction::Start { cluster, node: None } => {
             Ok(restart::start(&cluster.data_dir()?, &Dev::variables(), terminal())?)
@@ -38,11 +45,17 @@ pub async fn run(action: DevAction) -> Result<()> {
             outln!("node {} is Ready", node_control::send(&cluster.data_dir()?, &node, Request::Start).await?);
             Ok(())
         }
-        DevAction::Rm { cluster, all: true, volumes, .. } => remove_all(&cluster.data.data_dir, volumes.choice()),
-        DevAction::Rm { cluster, ignore_not_found, volumes, .. } => {
+        DevAction::Rm { cluster, all: true, volumes, output: format, .. } => {
+            let change = format.begin();
+            let names = remove_all(&cluster.data.data_dir, volumes.choice(), format.output)?;
+            change.finish(!names.is_empty(), json!({"clusters": names}))
+        }
+        DevAction::Rm { cluster, ignore_not_found, volumes, output: format, .. } => {
+            let change = format.begin();
             let data_dir = cluster.data_dir()?;
             if ignore_not_found && matches!(data_dir.try_exists(), Ok(false)) {
-                return Ok(dirs::remove_unused(terminal())?);
+                dirs::remove_unused(terminal())?;
+                return change.finish(false, json!({}));
             }
             manage::stop_for_removal(&data_dir, terminal()).await?;
             let options = uninstall::Options {
@@ -52,26 +65,31 @@ pub async fn run(action: DevAction) -> Result<()> {
                 retained: volumes.choice(),
                 kubeconfigs: Destination::of_user(),
             };
-            Ok(uninstall::remove_data(options, |volumes, summary| confirm_deletion(volumes, summary, true), terminal())
-                .await?)
+            uninstall::remove_data(options, |volumes, summary| confirm_deletion(volumes, summary, true), terminal())
+                .await?;
+            change.finish(true, json!({}))
         }
     }
 }
 
-/// Each removal needs a process of its own, which may have to enter a user namespace.
-fn remove_all(base: &Path, retained: Retained) -> Result<()> {
+/// Each removal needs a process of its own, which may have to enter a user namespace. Returns the names.
+fn remove_all(base: &Path, retained: Retained, format: Output) -> Result<Vec<String>> {
     let program = std::env::current_exe().context("find the minik8s binary")?;
+    let mut removed = Vec::new();
     let mut failed = Vec::new();
     for cluster in manage::list(base)? {
         let args = ["dev", "rm", "--yes", "--ignore-not-found", "--data-dir", &cluster.data_dir];
         let flag = (retained == Retained::Delete).then_some("--delete-retained-volumes");
-        let status = Command::new(&program).args(args).args(flag).env_remove("MINIK8S_NAME").status();
-        if !status.context("run `minik8s dev rm`")?.success() {
+        let stdout = if format == Output::Json { Stdio::from(std::io::stderr()) } else { Stdio::inherit() };
+        let status = Command::new(&program).args(args).args(flag).env_remove("MINIK8S_NAME").stdout(stdout).status();
+        if status.context("run `minik8s dev rm`")?.success() {
+            removed.push(cluster.name);
+        } else {
             failed.push(cluster.name);
         }
     }
     ensure!(failed.is_empty(), "failed to delete {}", failed.join(", "));
-    Ok(())
+    Ok(removed)
 }
 
 fn list(cluster: &DevCluster, format: Output) -> Result<()> {

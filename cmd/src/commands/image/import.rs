@@ -28,7 +28,8 @@ const CONCURRENT_UPLOADS: usize = 8;
 /// A server that has lost its quorum must not hold up a local import for long.
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub async fn run(file: &Path, selection: &Selection<'_>, is_local: bool) -> Result<()> {
+/// Returns the names of the images. That of an image without one is empty.
+pub async fn run(file: &Path, selection: &Selection<'_>, is_local: bool) -> Result<Vec<String>> {
     ensure!(!file.is_dir(), "{0} is a directory: tar -C {0} -c . | minik8s image import -", file.display());
     ensure!(
         paths::input(file).try_exists().unwrap_or(true),
@@ -39,7 +40,8 @@ pub async fn run(file: &Path, selection: &Selection<'_>, is_local: bool) -> Resu
     let import = Import { file: paths::input(file), data_dir };
     if is_local {
         output::note_one_node(data_dir);
-        return print_names(&import.locally(import.file).await?);
+        let names = import.locally(import.file).await?;
+        return print_names(&names).map(|()| names);
     }
     let names_kubeconfig = selection.kubeconfig.is_some() || selection.context.is_some();
     let local_reason = match cluster_choice::choose(selection, Order::LocalOnly, Effect::Change) {
@@ -59,9 +61,10 @@ pub async fn run(file: &Path, selection: &Selection<'_>, is_local: bool) -> Resu
             Err(error) => one_line(&error),
         },
     };
-    print_names(&import.locally(import.file).await?)?;
+    let names = import.locally(import.file).await?;
+    print_names(&names)?;
     errln!("imported on this node only: {local_reason}");
-    Ok(())
+    Ok(names)
 }
 
 struct Cluster {
@@ -90,7 +93,7 @@ struct Import<'a> {
 }
 
 impl Import<'_> {
-    async fn on_all_nodes(&self, cluster: Cluster, local_node: Option<String>) -> Result<()> {
+    async fn on_all_nodes(&self, cluster: Cluster, local_node: Option<String>) -> Result<Vec<String>> {
         let Cluster { client, nodes } = cluster;
         let context = || format!("import {}", self.file.display());
         let archive = Archive::read(self.file, self.data_dir).with_context(context)?;
@@ -119,7 +122,7 @@ impl Import<'_> {
                 errln!("a node that was not reached fetches an image from the other nodes when a pod needs it");
             }
         }
-        result
+        result.map(|()| common_names(&outcomes).unwrap_or_default())
     }
 
     /// Imports `content`, which is the file or a copy of it, and returns the names of its images.

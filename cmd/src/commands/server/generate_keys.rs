@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use machine::data_dir::store_dir;
 use operations::snapshot::store_version;
 
-use crate::cli::output::outln;
+use crate::cli::{output::outln, terminal::terminal};
 
 pub fn run(data_dir: &Path, force: bool) -> Result<()> {
     let dir = data_dir.display();
@@ -33,6 +33,7 @@ pub fn run(data_dir: &Path, force: bool) -> Result<()> {
     if missing.is_empty() {
         outln!("no key or token is missing in {dir}");
     } else {
+        terminal().record_change();
         outln!("generated them: start this server, and take a snapshot. All servers need the same keys and tokens");
     }
     Ok(())

@@ -111,6 +111,7 @@ pub async fn restore_claim(
             .info(format!("{target}: restoring to a new local volume; the storage of volume {name} is not changed"));
         return Ok(false);
     }
+    reporter.record_change();
     // With the name, the claim gets no new and empty volume.
     let spec = json!({"spec": {"volumeName": name}});
     if let Some(claim) = current {

@@ -75,7 +75,7 @@ pub async fn recover(
     let Options { node, to, allow_empty, dry_run } = options;
     let cluster = Cluster::connect(admin).await?;
     if !dry_run {
-        replacement::resume(&cluster).await?;
+        replacement::resume(&cluster, reporter).await?;
     } else if !replacement::unfinished(&cluster).await?.is_empty() {
         reporter.warning("a restore was interrupted: run this without --dry-run to finish it");
     }
@@ -120,6 +120,7 @@ pub async fn recover(
     warn_of_moves(&backups, reporter);
     let has_work = !recoveries.is_empty() || !stuck.is_empty();
     if has_work {
+        reporter.record_change();
         let claim = |volume: &SavedVolume| PlannedClaim {
             volume: volume.clone(),
             backup_time: backups.of(volume).map(|backup| backup.time),

@@ -84,6 +84,7 @@ pub async fn restore(restorer: &Restorer, scope: &Scope, reporter: &Reporter) ->
     let claims: Vec<_> = claims.filter(|(claim, _)| !is_ephemeral(claim)).collect();
     ensure!(scope.claim.is_none() || !claims.is_empty(), lacks());
     if get_unless_deleting(&restorer.cluster, namespace).await?.is_none() && !scope.dry_run {
+        reporter.record_change();
         restorer.cluster.create_as(&cleaned(namespace), FIELD_MANAGER).await?;
     }
     let mut missing = Vec::new();
@@ -162,6 +163,9 @@ async fn restore_claim(
                 "would be created empty, since the backup has no data of it".to_owned()
             }
         };
+        if !has_volume || scope.overwrite && saved.path.is_some() {
+            reporter.record_change();
+        }
         reporter.info(format!("claim {}/{name}: {outcome}", saved.namespace));
         return Ok(());
     }
@@ -172,6 +176,7 @@ async fn restore_claim(
         Some(claim) if !str_field(&claim["spec"], "volumeName").is_empty() => claim,
         current => {
             restorer.placement.choose(saved.node())?;
+            reporter.record_change();
             let volume_name = format!("pvc-restored-{:016x}", fastrand::u64(..));
             let mut claim = current.unwrap_or(new_claim);
             claim["spec"]["volumeName"] = volume_name.as_str().into();

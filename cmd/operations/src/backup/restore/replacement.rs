@@ -6,7 +6,7 @@ use api::{
     json::{items, str_field},
     meta,
 };
-use reporting::{Context, Result, ensure};
+use reporting::{Context, Reporter, Result, ensure};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
@@ -40,8 +40,9 @@ pub async fn unfinished(cluster: &Cluster) -> Result<Vec<Value>> {
     Ok(items(&records, "items").to_vec())
 }
 
-pub async fn resume(cluster: &Cluster) -> Result<()> {
+pub async fn resume(cluster: &Cluster, reporter: &Reporter) -> Result<()> {
     for record in unfinished(cluster).await? {
+        reporter.record_change();
         let name = meta::name(&record);
         let failed = || format!("cannot create the volume in the ConfigMap {RECORD_NAMESPACE}/{name}");
         finish(cluster, &record).await.with_context(failed)?;

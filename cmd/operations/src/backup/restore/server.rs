@@ -63,6 +63,7 @@ impl Target {
         }
         let read = || reporter.during("reading the store", || Snapshot::read(archive)).context(action);
         let restore = Restore::prepare(&self.data_dir, read, self.mode, reporter)?;
+        reporter.record_change();
         if !self.mode.in_place {
             return self.restore_with_volumes(source, restore, reporter);
         }

@@ -75,7 +75,7 @@ impl Restorer {
 
     /// Restores the data that existing volumes lack, and deletes the nodes that `--map-node` replaces.
     pub async fn restore_missing(&self) -> Result<()> {
-        replacement::resume(&self.cluster).await?;
+        replacement::resume(&self.cluster, &self.reporter).await?;
         let mut plan = self.current_plan().await?;
         let excluded_dirs = std::mem::take(&mut plan.excluded_dirs);
         let unsaved = self.unsaved_volumes(plan);
@@ -134,6 +134,7 @@ impl Restorer {
             name != meta::name(&saved.persistent_volume) && self.client(&target).status(&target).await?.exists;
         ensure!(!is_foreign, "it names the missing volume {name}, whose directory exists: delete the claim");
         ensure!(self.cluster.create(&target.persistent_volume).await?, "its volume {name} was created meanwhile");
+        self.reporter.record_change();
         Ok(target.persistent_volume)
     }
 
@@ -228,7 +229,10 @@ impl Restorer {
         let reader = self.source.reader_of(saved)?.clone();
         let was_only_server = self.source.manifest.servers == 1;
         match server_dirs::restore(&self.cluster.admin, reader, saved, was_only_server).await? {
-            server_dirs::Outcome::Restored => self.reporter.info(format!("restored {saved}")),
+            server_dirs::Outcome::Restored => {
+                self.reporter.record_change();
+                self.reporter.info(format!("restored {saved}"));
+            }
             server_dirs::Outcome::KeptOwn => {}
             server_dirs::Outcome::NoServer => {
                 let backup = saved.earlier_backup.as_ref().unwrap_or(&self.source.id).clone();
@@ -254,6 +258,7 @@ impl Restorer {
         let is_saved_empty =
             saved.path.is_some() && saved.bytes == 0 && meta::annotation(current, USED_ON_ANNOTATION).is_some();
         if is_saved_empty || meta::annotation(current, pending_restore::ANNOTATION).is_some() {
+            self.reporter.record_change();
             self.allow_empty(meta::name(current)).await?;
         }
         Ok(())
@@ -325,6 +330,7 @@ impl Restorer {
             Err(error) => return Err(error),
         };
         if let Some(volume) = moved {
+            self.reporter.record_change();
             replacement::replace(&self.cluster, &old_uid, &volume, None).await?;
         }
         if result? {
@@ -378,6 +384,7 @@ impl Restorer {
         let mut target = volume.clone();
         let is_missing = match self.placement.mapped(volume.node()) {
             Some(node) => {
+                self.reporter.record_change();
                 target.persistent_volume = volume_on(node, current, volume.name(), None);
                 replacement::replace(&self.cluster, meta::uid(current), &target.persistent_volume, None).await?;
                 if *starts_empty {
@@ -410,6 +417,9 @@ impl Restorer {
 
     /// Also deletes its pods at once, so that their controllers replace them.
     async fn delete_node(&self, node: &str) -> Result<()> {
+        if self.placement.node(node).is_some() {
+            self.reporter.record_change();
+        }
         delete(&self.cluster, &format!("nodes/{node}")).await?;
         let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}");
         let pods: Value = self.cluster.admin.request_json(Method::GET, &path, "list pods").await?;

@@ -56,6 +56,7 @@ pub fn restore(data_dir: &Path, snapshot: &SnapshotKeys, force: bool, reporter: 
     );
     comparison.write_missing(data_dir)?;
     for (path, _) in &comparison.missing {
+        reporter.record_change();
         reporter.info(format!("restored {}", path.display()));
     }
     if comparison.missing.is_empty() {
