@@ -17,6 +17,7 @@ pub mod ingress_secrets;
 mod nodes;
 pub mod observations;
 pub mod paths;
+pub mod registries;
 mod servers;
 mod settings;
 mod signing;

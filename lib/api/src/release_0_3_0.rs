@@ -17,6 +17,7 @@
 //! | `shared`, `netdata`: the WireGuard key and challenge of a node | maintains no key, and answers no challenge |
 //! | `netdata`: `dns::standby` watches the agent's lock | binds the DNS address, and asks for no sockets |
 //! | `shared`: `node_addresses`; `doctor`: `views::node` | sets no `minik8s.io/addresses` |
+//! | `image`: `registry_config::cluster` | has no route for the cluster's registries |
 //! | the shim: both marker files below | confines a pod fully only if it finds them |
 //! | the shim's protocol: `Create::for_external_runtime` | refuses a container of an external runtime without it |
 //! | the node: `paths::run_mounts` | finds the run directory's mount by the tmpfs on `kubelet/pods` |

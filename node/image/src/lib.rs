@@ -57,7 +57,7 @@ pub use overlay_xattrs::opaque_attribute;
 pub use overlay_xattrs::{is_in_user_namespace, uses_user_xattrs};
 pub use pull::combine_errors;
 pub use pull_authorization::{Access, PullSecret};
-pub use registry_config::{Endpoint, Registries, Tls};
+pub use registry_config::{ClusterFiles, Endpoint, Registries, Tls};
 pub use rooted_fs::Root;
 use shared::image::pattern::{self, match_length};
 pub use shared::image::reference::{Reference, is_digest, qualified_name};

@@ -92,9 +92,8 @@ async fn pull(
     secret: Option<&PullSecret>,
     counter: &ProgressCounter,
 ) -> Result<Image, ImageError> {
-    let registries = store.inner.registries.current();
-    let registries = registries.map_err(|message| ImageError::Pull { image: reference.to_string(), message })?;
-    let endpoints = registries.endpoints(reference);
+    let endpoints = store.endpoints(reference).await;
+    let endpoints = endpoints.map_err(|message| ImageError::Pull { image: reference.to_string(), message })?;
     let mut errors = Vec::new();
     let mut hosts_without_tls: Vec<&str> = Vec::new();
     for endpoint in &endpoints {
@@ -123,7 +122,7 @@ async fn pull(
 /// Installs the image that a node of this machine last pulled under this name, without contacting a registry.
 async fn pull_from_cache(store: &ImageStore, reference: &Reference) -> Option<Image> {
     let (cache, counter) = (store.cache()?, ProgressCounter::default());
-    let endpoints = store.inner.registries.current().ok()?.endpoints(reference);
+    let endpoints = store.last_known_endpoints(reference).await;
     for endpoint in &endpoints {
         let Ok(source) = EndpointPull::new(store, reference, endpoint, None, &counter) else { continue };
         let source = EndpointPull { offline: Some(cache), ..source };

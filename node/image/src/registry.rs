@@ -123,7 +123,7 @@ impl Registry {
             .user_agent(concat!("minik8s/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(timeouts.connect)
             .redirect(reqwest::redirect::Policy::none())
-            .tls_backend_preconfigured(tls::client_config(&endpoint.tls)?);
+            .tls_backend_preconfigured(tls::client_config(endpoint)?);
         let base = endpoint.url();
         let authorization = match auth {
             Some(Auth::Bearer(token)) => Some(format!("Bearer {token}")),

@@ -1,40 +1,27 @@
 //! `registries.yaml` in k3s' form: which endpoints stand in for a registry, and how to talk to each.
-//!
-//! ```yaml
-//! mirrors:
-//!   docker.io:
-//!     endpoint: ["http://10.0.0.9:5000"]
-//!     rewrite: {"^library/(.*)": "mirror/$1"}
-//! configs:
-//!   "10.0.0.9:5000":
-//!     auth: {username: u, password: p}
-//!     tls: {ca_file: /etc/ca.crt, insecure_skip_verify: false}
-//! ```
 
+mod cluster;
 mod reload;
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+pub use api::util::registries_config::Tls;
+use api::util::registries_config::{Mirror, MirrorUrl, RegistriesConfig, WILDCARD, config_keys};
 use regex::Regex;
-use serde::Deserialize;
 
 use super::{Auth, ImageError, Reference, pattern::split_port};
+pub use cluster::ClusterFiles;
+pub(super) use cluster::ClusterRegistries;
 pub(super) use reload::RegistriesFile;
 
 /// The whole file; the default is no mirrors, every registry at its own name, by HTTPS unless it is on this machine.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Registries {
-    mirrors: BTreeMap<String, Mirror>,
-    configs: BTreeMap<String, RegistryConfig>,
-    /// The deprecated form of `configs.<host>.auth`. `configs` takes precedence.
-    auths: BTreeMap<String, AuthConfig>,
+    config: RegistriesConfig,
+    cluster_files: ClusterFiles,
     /// The file, if it can be read again. A pipe cannot.
-    #[serde(skip)]
     path: Option<PathBuf>,
-    #[serde(skip)]
     origin: Origin,
 }
 
@@ -47,47 +34,6 @@ enum Origin {
     DefaultFile,
     /// The default file is missing, or has not been valid yet.
     Unread,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct Mirror {
-    endpoint: Vec<String>,
-    /// Replacements for the repository name, by regular expression.
-    rewrite: BTreeMap<String, String>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct RegistryConfig {
-    auth: Option<AuthConfig>,
-    tls: Tls,
-}
-
-#[derive(Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct AuthConfig {
-    username: String,
-    password: String,
-    /// base64 of `username:password`.
-    auth: String,
-    identity_token: String,
-}
-
-impl std::fmt::Debug for AuthConfig {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "AuthConfig({:?}, ..)", self.username)
-    }
-}
-
-/// TLS verification and client certificate for an endpoint.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Tls {
-    pub ca_file: Option<PathBuf>,
-    pub cert_file: Option<PathBuf>,
-    pub key_file: Option<PathBuf>,
-    pub insecure_skip_verify: bool,
 }
 
 /// A registry or mirror to pull from.
@@ -106,6 +52,8 @@ pub struct Endpoint {
     pub namespace: Option<String>,
     pub auth: Option<Auth>,
     pub tls: Tls,
+    /// The files of `tls` that are not on this node.
+    pub cluster_files: ClusterFiles,
 }
 
 impl Endpoint {
@@ -145,32 +93,26 @@ impl Registries {
 
     pub fn parse(text: &str) -> Result<Registries, String> {
         let document = input::document(text).map_err(|error| error.to_string())?;
-        let file: Registries = document.deserialize().map_err(|error| error.to_string())?;
+        let file: RegistriesConfig = document.deserialize().map_err(|error| error.to_string())?;
         for (name, mirror) in &file.mirrors {
             // An endpoint may contain a password, so errors give its position only.
             for (index, endpoint) in mirror.endpoint.iter().enumerate() {
                 let located = |reason| document.locate(&format!("mirrors.{name}.endpoint[{index}]: {reason}"));
-                split_endpoint(endpoint).map_err(located)?;
+                MirrorUrl::parse(endpoint).map_err(located)?;
             }
             if let Some(pattern) = mirror.rewrite.keys().find(|pattern| Regex::new(pattern).is_err()) {
                 return Err(document.locate(&format!("mirrors.{name}.rewrite.{pattern}: not a regular expression")));
             }
         }
-        Ok(Registries {
-            mirrors: by_host(file.mirrors),
-            configs: by_host(file.configs),
-            auths: by_host(file.auths),
-            path: None,
-            origin: Origin::Named,
-        })
+        Ok(Registries { config: file.normalized(), ..Registries::default() })
     }
 
     /// Returns the endpoints for an image: its mirrors in order (or those of `*`), then the registry itself.
     pub fn endpoints(&self, image: &Reference) -> Vec<Endpoint> {
         let mut out: Vec<Endpoint> = Vec::new();
-        if let Some(mirror) = self.mirrors.get(&image.registry).or_else(|| self.mirrors.get(WILDCARD)) {
-            let repository = mirror.rewritten(&image.repository);
-            let urls = mirror.endpoint.iter().filter_map(|endpoint| split_endpoint(endpoint).ok());
+        if let Some(mirror) = self.config.mirror(&image.registry) {
+            let repository = rewritten(mirror, &image.repository);
+            let urls = mirror.endpoint.iter().filter_map(|endpoint| MirrorUrl::parse(endpoint).ok());
             for endpoint in urls.flat_map(|url| self.mirror_endpoints(&url, image, &repository)) {
                 if !out.contains(&endpoint) {
                     out.push(endpoint);
@@ -207,6 +149,7 @@ impl Registries {
             namespace: (url.host != image.registry_host()).then(|| image.registry.clone()),
             auth: self.auth(&url.host).or_else(|| self.auth(WILDCARD)),
             tls,
+            cluster_files: self.cluster_files.clone(),
             ..Endpoint::default()
         };
         let mut out = Vec::new();
@@ -222,7 +165,7 @@ impl Registries {
     /// Returns the registry itself. It gets only the `ca_file` of `*`, since any pod can name any host.
     fn default_endpoints(&self, image: &Reference) -> Vec<Endpoint> {
         let host = image.registry_host();
-        let wildcard = self.tls(WILDCARD).filter(|_| !self.mirrors.contains_key(&image.registry));
+        let wildcard = self.tls(WILDCARD).filter(|_| !self.config.mirrors.contains_key(&image.registry));
         let tls = self.tls(host).unwrap_or(Tls { ca_file: wildcard.and_then(|tls| tls.ca_file), ..Tls::default() });
         // A loopback registry may use either scheme, as in containerd.
         let schemes = match split_port(host).1 {
@@ -236,6 +179,7 @@ impl Registries {
             repository: image.repository.clone(),
             auth: self.auth(host),
             tls,
+            cluster_files: self.cluster_files.clone(),
             ..Endpoint::default()
         };
         let with_scheme = |&plain_http: &bool| Endpoint {
@@ -248,13 +192,14 @@ impl Registries {
 
     /// Returns `None` only if `configs` has no entry for the host.
     fn tls(&self, host: &str) -> Option<Tls> {
-        names(host).find_map(|name| self.configs.get(name)).map(|config| config.tls.clone())
+        config_keys(host).find_map(|name| self.config.configs.get(name)).map(|config| config.tls.clone())
     }
 
     fn auth(&self, host: &str) -> Option<Auth> {
         use base64::Engine;
-        let configured = |name: &str| self.configs.get(name)?.auth.as_ref();
-        let auth = names(host).find_map(configured).or_else(|| names(host).find_map(|name| self.auths.get(name)))?;
+        let configured = |name: &str| self.config.configs.get(name)?.auth.as_ref();
+        let deprecated = |name: &str| self.config.auths.get(name);
+        let auth = config_keys(host).find_map(configured).or_else(|| config_keys(host).find_map(deprecated))?;
         if !auth.identity_token.is_empty() {
             return Some(Auth::Identity(auth.identity_token.clone()));
         }
@@ -268,66 +213,20 @@ impl Registries {
     }
 }
 
-impl Mirror {
-    /// Applies the first rewrite, in pattern order, that changes the repository.
-    fn rewritten(&self, repository: &str) -> String {
-        let rewrite = |(pattern, to): (&String, &String)| {
-            let rewritten = Regex::new(pattern).ok()?.replace_all(repository, to).into_owned();
-            (rewritten != repository).then_some(rewritten)
-        };
-        self.rewrite.iter().find_map(rewrite).unwrap_or_else(|| repository.to_owned())
-    }
-}
-
-/// The wildcard registry name.
-const WILDCARD: &str = "*";
-const API_ROOT: &str = "/v2";
-/// Docker Hub's name in images, and the host of its API.
-const DOCKER_HUB: &str = "docker.io";
-const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
-
-/// Returns the keys under which a host may be configured, in order of precedence.
-fn names(host: &str) -> impl Iterator<Item = &str> {
-    std::iter::once(host).chain((host == DOCKER_HUB_HOST).then_some(DOCKER_HUB))
-}
-
-/// Normalizes keys to `host:port`; some files use URLs.
-fn by_host<T>(named: BTreeMap<String, T>) -> BTreeMap<String, T> {
-    let host = |name: String| match name.split_once("://") {
-        Some((_, rest)) => rest.split('/').next().unwrap_or(rest).to_owned(),
-        None => name,
+/// Applies the first rewrite, in pattern order, that changes the repository.
+fn rewritten(mirror: &Mirror, repository: &str) -> String {
+    let rewrite = |(pattern, to): (&String, &String)| {
+        let rewritten = Regex::new(pattern).ok()?.replace_all(repository, to).into_owned();
+        (rewritten != repository).then_some(rewritten)
     };
-    named.into_iter().map(|(name, value)| (host(name), value)).collect()
+    mirror.rewrite.iter().find_map(rewrite).unwrap_or_else(|| repository.to_owned())
 }
+
+const API_ROOT: &str = "/v2";
 
 pub(super) fn is_loopback(host: &str) -> bool {
     let (name, _) = split_port(host);
     name == "localhost" || name.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-}
-
-struct MirrorUrl {
-    /// `None` without a scheme.
-    plain_http: Option<bool>,
-    /// With the port, if any.
-    host: String,
-    /// Without leading or trailing slashes.
-    path: String,
-}
-
-/// Parses `[scheme://]host[:port][/path]`.
-fn split_endpoint(endpoint: &str) -> Result<MirrorUrl, &'static str> {
-    let (plain_http, rest) = match endpoint.split_once("://") {
-        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (Some(true), rest),
-        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => (Some(false), rest),
-        Some(_) => return Err("the scheme is neither http nor https"),
-        None => (None, endpoint),
-    };
-    let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
-    if host.is_empty() || host.contains(['@', '?', '#', ' ']) {
-        return Err("the host name is missing or invalid");
-    }
-    let host = if host == DOCKER_HUB { DOCKER_HUB_HOST } else { host };
-    Ok(MirrorUrl { plain_http, host: host.to_owned(), path: path.trim_matches('/').to_owned() })
 }
 
 #[cfg(test)]

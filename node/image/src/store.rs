@@ -28,7 +28,7 @@ use super::{
     layer_records::{LAYER_RECORDS_DIR, Verdict},
     manifest::{ConfigFile, Manifest},
     pull_slots::PullSlots,
-    registry_config::RegistriesFile,
+    registry_config::{ClusterRegistries, RegistriesFile},
     tmp_dir::TmpDir,
 };
 
@@ -45,6 +45,8 @@ pub struct ImageStore {
 pub(super) struct Inner {
     pub(super) root: PathBuf,
     pub(super) registries: RegistriesFile,
+    /// Unset in the CLI.
+    pub(super) cluster_registries: OnceLock<ClusterRegistries>,
     pub(super) pulls: Pulls,
     pub(super) pull_slots: PullSlots,
     /// Locks by registry and layer, so that images with a common base fetch it once.
@@ -74,6 +76,7 @@ impl ImageStore {
             inner: Arc::new(Inner {
                 root,
                 registries: RegistriesFile::new(registries),
+                cluster_registries: OnceLock::new(),
                 pulls: Pulls::default(),
                 pull_slots: PullSlots::default(),
                 layer_locks: KeyedMutex::default(),

@@ -19,6 +19,8 @@ pub const CA: &str = "/minik8s/v1/ca";
 pub const NODE_TRUST: &str = "/minik8s/v1/trust";
 /// A POST tells a node which Secrets of its ingress have not changed.
 pub const INGRESS_SECRETS: &str = "/minik8s/v1/ingress/secrets";
+/// Gives a node the cluster's `registries.yaml`.
+pub const REGISTRIES: &str = "/minik8s/v1/registries";
 pub const SETTINGS: &str = "/minik8s/v1/settings";
 pub const STATUS: &str = "/minik8s/v1/status";
 pub const SERVERS: &str = "/minik8s/v1/servers";

@@ -34,6 +34,8 @@ fn message_types() -> BTreeMap<String, RoundTrip> {
         response("POST", paths::NODE_TRUST, round_trip::<TrustUpdate>),
         request("POST", paths::INGRESS_SECRETS, round_trip::<ingress_secrets::CheckRequest>),
         response("POST", paths::INGRESS_SECRETS, round_trip::<ingress_secrets::CheckResponse>),
+        request("POST", paths::REGISTRIES, round_trip::<registries::RegistriesRequest>),
+        response("POST", paths::REGISTRIES, round_trip::<registries::RegistriesResponse>),
         request("POST", paths::SERVERS, round_trip::<ServerJoinRequest>),
         response("POST", paths::SERVERS, round_trip::<ServerJoinResponse>),
         request("PUT", &server, round_trip::<ServerJoinRequest>),

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
+use api::util::registries_config::{DOCKER_HUB, api_host, split_registry};
+
 use super::pattern::split_port;
 
-/// The registry of unqualified names.
-const DEFAULT_REGISTRY: &str = "docker.io";
 /// The distribution specification's bound on a repository's name.
 const MAX_REPOSITORY_LEN: usize = 255;
 const MAX_TAG_LEN: usize = 128;
@@ -46,18 +46,14 @@ impl Reference {
         if tag.as_deref().is_some_and(|t| !is_tag(t)) {
             return Err(invalid("the tag contains an invalid character, or is empty or too long"));
         }
-        let (registry, repository) = match path.split_once('/') {
-            Some((first, rest)) if first.contains(['.', ':']) || first == "localhost" => (first, rest.to_owned()),
-            _ => (DEFAULT_REGISTRY, path.to_owned()),
-        };
-        let registry = if registry == "index.docker.io" { DEFAULT_REGISTRY } else { registry };
+        let (registry, repository) = split_registry(path);
         if !is_registry(registry) {
             return Err(invalid("the registry's host name is malformed"));
         }
-        let repository = if registry == DEFAULT_REGISTRY && !repository.contains('/') {
+        let repository = if registry == DOCKER_HUB && !repository.contains('/') {
             format!("library/{repository}")
         } else {
-            repository
+            repository.to_owned()
         };
         if !is_repository(&repository) {
             return Err(invalid("the repository must consist of lower-case letters, digits and separators"));
@@ -68,7 +64,7 @@ impl Reference {
 
     /// Returns the registry's API host.
     pub fn registry_host(&self) -> &str {
-        if self.registry == DEFAULT_REGISTRY { "registry-1.docker.io" } else { &self.registry }
+        api_host(&self.registry)
     }
 
     /// Returns the name without tag or digest: `docker.io/library/nginx`.

@@ -8,17 +8,18 @@ use rustls::{
 };
 use tls_verify::{CaBundle, Verifier};
 
-use crate::Tls;
+use crate::Endpoint;
 
 /// Why a TLS handshake with a plain HTTP server fails.
 const NOT_TLS: &str = "the registry does not use TLS; configure an http:// endpoint in registries.yaml";
 
-/// Reads the files that `tls` names. A host without CA certificates is no error: plain HTTP and `ca_file` need none.
-pub(super) fn client_config(tls: &Tls) -> Result<ClientConfig, String> {
+/// Reads the files that it names. A host without CA certificates is no error: plain HTTP and `ca_file` need none.
+pub(super) fn client_config(endpoint: &Endpoint) -> Result<ClientConfig, String> {
+    let tls = &endpoint.tls;
     let verifier = match named(tls.ca_file.as_deref()) {
         _ if tls.insecure_skip_verify => Verifier::insecure(),
         Some(file) => {
-            let bundle = CaBundle::from_pem(&read("ca_file", file)?);
+            let bundle = CaBundle::from_pem(&read(endpoint, "ca_file", file)?);
             let bundle = bundle.map_err(|_| format!("ca_file {} is not valid PEM", file.display()))?;
             Verifier::new(CaBundle::system().merge(bundle))
         }
@@ -27,7 +28,7 @@ pub(super) fn client_config(tls: &Tls) -> Result<ClientConfig, String> {
     let builder = verifier.into_config();
     let mut config = match (named(tls.cert_file.as_deref()), named(tls.key_file.as_deref())) {
         (Some(cert_file), Some(key_file)) => {
-            let pem = [read("cert_file", cert_file)?, read("key_file", key_file)?].join(&b'\n');
+            let pem = [read(endpoint, "cert_file", cert_file)?, read(endpoint, "key_file", key_file)?].join(&b'\n');
             let chain = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>().ok();
             let identity = chain.zip(PrivateKeyDer::from_pem_slice(&pem).ok());
             identity.and_then(|(chain, key)| builder.with_client_auth_cert(chain, key).ok()).ok_or_else(|| {
@@ -66,6 +67,9 @@ fn named(file: Option<&Path>) -> Option<&Path> {
     file.filter(|file| !file.as_os_str().is_empty())
 }
 
-fn read(key: &str, file: &Path) -> Result<Vec<u8>, String> {
+fn read(endpoint: &Endpoint, key: &str, file: &Path) -> Result<Vec<u8>, String> {
+    if let Some(pem) = endpoint.cluster_files.get(file) {
+        return Ok(pem.as_bytes().to_vec());
+    }
     input::read_bytes(file).map_err(|error| format!("cannot read {key} {}: {error}", file.display()))
 }

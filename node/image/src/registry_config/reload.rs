@@ -76,7 +76,7 @@ mod tests {
             (Some("{"), None),
         ] {
             text.map_or_else(|| fs::remove_file(&path), |text| fs::write(&path, text)).expect("changed");
-            assert_eq!(file.current().ok().map(|registries| registries.mirrors.len()), mirrors, "{text:?}");
+            assert_eq!(file.current().ok().map(|registries| registries.config.mirrors.len()), mirrors, "{text:?}");
         }
     }
 }

@@ -22,7 +22,7 @@ impl ImageStore {
         if !self.index()?.records.iter().any(|record| record.origin == Origin::Saved && record.image.id == image.id) {
             return Ok(None);
         }
-        let mut endpoints = self.inner.registries.current().map(|it| it.endpoints(&reference)).unwrap_or_default();
+        let mut endpoints = self.last_known_endpoints(&reference).await;
         endpoints.retain(|endpoint| endpoint.is_allowed(&[]));
         let probes: FuturesUnordered<_> = endpoints.into_iter().map(is_reachable).collect();
         let is_online = probes.any(std::future::ready).await;
