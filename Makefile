@@ -196,4 +196,5 @@ include e2e/scenarios/envtest/suite.mk
 include e2e/scenarios/action/suite.mk
 include e2e/tilt/suite.mk
 include e2e/scenarios/tutorials/suite.mk
+include e2e/scenarios/ansible/suite.mk
 include e2e/upstream/suite.mk

@@ -128,10 +128,10 @@ add_program() { # MACHINE NAME FILE
 allow_ssh() { # FROM TO
   local keys=$CLUSTER_DIR/hosts/$1/home/alice/.ssh authorized=$CLUSTER_DIR/hosts/$2/home/alice/.ssh
   mkdir -p "$keys" "$authorized"
-  ssh-keygen -q -t ed25519 -N '' -f "$keys/id_ed25519"
+  [ -e "$keys/id_ed25519" ] || ssh-keygen -q -t ed25519 -N '' -f "$keys/id_ed25519"
   cp "$keys/id_ed25519.pub" "$authorized/authorized_keys"
   ssh-keygen -q -t ed25519 -N '' -f "$CLUSTER_DIR/hosts/$2/root/host-key"
-  sed 's/^/* /' "$CLUSTER_DIR/hosts/$2/root/host-key.pub" >"$keys/known_hosts"
+  sed 's/^/* /' "$CLUSTER_DIR/hosts/$2/root/host-key.pub" >>"$keys/known_hosts"
   chown -R $USER_ID:$USER_ID "$keys" "$authorized"
   on "$2" mkdir /run/sshd
   on "$2" /usr/sbin/sshd -f /dev/null -h /root/host-key -E /var/log/sshd.log

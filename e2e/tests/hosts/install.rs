@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use e2e::{host::binary, machine::Machine};
+use serde_json::Value;
 
 /// Turns `dist` into an unsigned release.
 const PACKAGE: &str = r#"
@@ -78,6 +79,57 @@ fn installs_reconfigures_and_uninstalls_a_server() -> Result<()> {
     machine.sh("minik8s install && minik8s uninstall --yes && test ! -e data")?;
     let left = machine.sh("find /etc/minik8s /etc/systemd/system /usr/local/bin home root -mindepth 1 | xargs")?;
     ensure!(left.trim() == "/etc/minik8s/config.yaml.d /etc/minik8s/config.yaml.d/a.yaml", "{left}");
+    Ok(())
+}
+
+#[test]
+fn restarts_only_if_the_running_service_differs() -> Result<()> {
+    const PROFILE: &str = "{apiVersion: kubescheduler.config.k8s.io/v1, kind: KubeSchedulerConfiguration}";
+    const INSTALL: &str = "sh dist/install.sh server --disable-agent --bind 127.0.0.1:6443 --data-dir data \
+                           --token-file token --scheduler-config scheduler.yaml -o json";
+    let machine = machine_with_release()?;
+    let first = format!("echo my-shared-secret >token; echo '{PROFILE}' >scheduler.yaml; touch service.pid");
+    for (edit, is_changed, is_restarted) in [
+        (first.as_str(), true, true),
+        ("touch /etc/minik8s/config.yaml token", false, false),
+        ("systemctl disable minik8s", true, false),
+        ("echo '# edited' >>scheduler.yaml", true, true),
+        ("mkdir /etc/minik8s/config.yaml.d; echo 'tls-san: a.test' >/etc/minik8s/config.yaml.d/a.yaml", true, true),
+        ("echo NO_PROXY=a.test >/etc/minik8s/service.env", true, true),
+        ("systemctl stop minik8s", true, true),
+        ("true", false, false),
+    ] {
+        let pid = machine.sh(&format!("{edit}; cat service.pid"))?;
+        let planned = machine.sh(&format!("{INSTALL} --dry-run 2>&1"))?;
+        ensure!(is_restarted || !planned.contains("would write"), "{edit}: {planned}");
+        let result: Value = serde_json::from_str(&machine.sh(INSTALL)?)?;
+        ensure!(result["changed"] == is_changed && result["restarted"] == is_restarted, "{edit}: {result}");
+        ensure!((machine.sh("cat service.pid")? != pid) == is_restarted, "{edit}");
+    }
+    machine.sh("test ! -e json && test $(stat -c %a minik8s-service.json) = 600")?;
+
+    let token: Value = serde_json::from_str(&machine.sh("minik8s token create -o json")?)?;
+    let remove = format!("minik8s token rm {} -o json", token["id"]);
+    for is_changed in [true, false] {
+        let result: Value = serde_json::from_str(&machine.sh(&format!("{remove} --ignore-not-found"))?)?;
+        ensure!(result["changed"] == is_changed, "{result}");
+    }
+    machine.sh(&format!("! {remove}"))?;
+    Ok(())
+}
+
+#[test]
+fn output_format_never_names_the_kubeconfig() -> Result<()> {
+    let machine = machine_with_release()?;
+    let install = "sh dist/install.sh server --disable-agent --bind 127.0.0.1:6443 --data-dir data";
+    let planned = machine.sh(&format!("{install} -o k.yaml --dry-run"))?;
+    ensure!(planned.contains("write-kubeconfig: \"/run/k.yaml\""), "{planned}");
+    let error = machine.sh("! timeout 60 dist/minik8s-linux-* server -o json 2>&1")?;
+    ensure!(error.contains("no output format"), "{error}");
+
+    machine.sh("mkdir /etc/minik8s && echo 'write-kubeconfig: /run/json' >/etc/minik8s/config.yaml")?;
+    let output = machine.sh(&format!("{install} 2>&1 && test ! -e json"))?;
+    ensure!(output.contains("write-kubeconfig is ignored"), "{output}");
     Ok(())
 }
 
