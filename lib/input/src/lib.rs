@@ -5,6 +5,7 @@
 //! - [`document`], [`Yaml`]: YAML or JSON text to [`Node`]s, which know their lines
 //! - [`Node::to_value`]: the JSON that kubectl would send; [`Node::deserialize`]: a typed configuration
 //! - [`kubeconfig`]: the contexts, clusters and users of kubeconfig files
+//! - [`passphrase`]: the passphrase of snapshots and backups
 //!
 //! Invariant: an [`Error`] gives the line, the field and the cause, but never a value, which may be a password. The
 //! caller adds the file name.
@@ -14,6 +15,7 @@ mod error;
 mod file;
 pub mod kubeconfig;
 mod node;
+pub mod passphrase;
 mod scalar;
 mod text;
 mod yaml;

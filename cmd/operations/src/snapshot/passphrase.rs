@@ -6,6 +6,7 @@ mod cipher;
 
 use std::{io::ErrorKind, path::Path};
 
+use input::passphrase::{MIN_BYTES, first_line, to_utf8};
 use reporting::{Context, Result, bail, ensure};
 use utils::text::size;
 
@@ -13,8 +14,6 @@ pub(super) use self::cipher::{Decryptor, Encryptor, MAGIC};
 
 /// Far more than a line of text, or a key file of random bytes.
 const MAX_FILE_BYTES: u64 = 1 << 20;
-/// Shorter passphrases can be brute-forced.
-const MIN_PASSPHRASE_BYTES: usize = 12;
 
 #[derive(Clone)]
 pub struct Passphrase {
@@ -38,9 +37,8 @@ impl Passphrase {
         // A file in use may reach the length only with its byte order mark, so also accept one whose raw first line is
         // long enough.
         ensure!(
-            passphrase.bytes.len().max(first_line(&content).len()) >= MIN_PASSPHRASE_BYTES
-                && !passphrase.bytes.is_empty(),
-            "the passphrase in {} is shorter than {MIN_PASSPHRASE_BYTES} bytes: use a longer one",
+            passphrase.bytes.len().max(first_line(&content).len()) >= MIN_BYTES && !passphrase.bytes.is_empty(),
+            "the passphrase in {} is shorter than {MIN_BYTES} bytes: use a longer one",
             file.display()
         );
         Ok(passphrase)
@@ -52,6 +50,10 @@ impl Passphrase {
         let passphrase = Self::parse(&Self::content(file)?);
         ensure!(!passphrase.bytes.is_empty(), "the passphrase file {} is empty", file.display());
         Ok(passphrase)
+    }
+
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
     }
 
     /// A repository's passphrase must be text, so that restic can use it too.
@@ -71,9 +73,8 @@ impl Passphrase {
     }
 
     fn parse(content: &[u8]) -> Passphrase {
-        // If the file is not text, use its bytes as they are: random bytes are a valid passphrase.
         let utf8 = to_utf8(content).unwrap_or_else(|| content.to_vec());
-        let bytes = first_line(utf8.trim_ascii_start()).to_vec();
+        let bytes = input::passphrase::parse(content);
         // Build the raw forms from the file as it is, and from its first line as Windows tools would save it: UTF-8
         // or UTF-16 with a byte order mark.
         let mut files = vec![content.to_vec()];
@@ -91,25 +92,6 @@ impl Passphrase {
         }
         Passphrase { bytes, raw_forms }
     }
-}
-
-/// Invariant: the result for a file never changes, because stored snapshots and repositories are encrypted with it.
-fn to_utf8(content: &[u8]) -> Option<Vec<u8>> {
-    let missing_mark: &[u8] = match content {
-        // UTF-32, whose mark begins like that of UTF-16.
-        [0xff, 0xfe, 0, 0, ..] => return None,
-        // Without a mark, UTF-16 shows in the zero bytes of the first two ASCII characters.
-        [1..=0x7f, 0, 1..=0x7f, 0, ..] => &[0xff, 0xfe],
-        [0, 1..=0x7f, 0, 1..=0x7f, ..] => &[0xfe, 0xff],
-        _ => &[],
-    };
-    let marked = [missing_mark, content].concat();
-    let utf8 = input::to_utf8(&marked).ok()?;
-    Some(utf8.into_owned())
-}
-
-fn first_line(bytes: &[u8]) -> &[u8] {
-    bytes.split(|&byte| byte == b'\n').next().unwrap_or_default().trim_ascii()
 }
 
 #[cfg(test)]
