@@ -14,6 +14,7 @@ pub(super) mod schema;
 pub mod service;
 mod service_repository;
 pub(super) mod setting;
+pub mod setting_changes;
 #[cfg(test)]
 mod tests;
 

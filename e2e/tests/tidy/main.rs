@@ -24,6 +24,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
             "apiserver",
             "backup",
             "client",
+            "cluster-settings",
             "console-server",
             "controllers",
             "dev-cluster",
@@ -44,6 +45,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
             "store",
         ],
     ),
+    ("cmd/settings", "cluster-settings", &["api", "input"]),
     ("cmd/reporting", "reporting", &["client", "input"]),
     (
         "cmd/machine",
@@ -60,6 +62,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
             "apiserver",
             "backup",
             "client",
+            "cluster-settings",
             "controllers",
             "doctor",
             "files",

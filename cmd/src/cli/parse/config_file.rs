@@ -24,6 +24,9 @@ const VERBATIM_KEYS: [&str; 7] = [
     "write-kubeconfig-mode",
 ];
 
+/// Converts the value of a key, given whether its flag takes a value.
+type ReadTexts = fn(&str, &Node, bool) -> Result<Vec<String>, &'static str>;
+
 /// Paths with their content, in the order in which they apply.
 pub struct ConfigFiles(Vec<(PathBuf, io::Result<String>)>);
 
@@ -55,6 +58,17 @@ impl ConfigFiles {
 
     /// Merges the files. A later `key` replaces the earlier values, and `key+` appends to them.
     pub fn settings(self, schema: &Schema, report: &mut Report) -> Settings {
+        self.read(schema, report, texts)
+    }
+
+    /// Reads one file, in which a key without a value gives a setting without values.
+    pub fn changes(path: &Path, schema: &Schema, report: &mut Report) -> Settings {
+        ConfigFiles(vec![(path.to_owned(), input::read(path))]).read(schema, report, |name, node, takes_value| {
+            if node.is_null() { Ok(Vec::new()) } else { texts(name, node, takes_value) }
+        })
+    }
+
+    fn read(self, schema: &Schema, report: &mut Report, texts: ReadTexts) -> Settings {
         let mut settings = Settings::default();
         for (index, (path, content)) in self.0.into_iter().enumerate() {
             let file = path.display().to_string();

@@ -22,6 +22,10 @@ pub const INGRESS_SECRETS: &str = "/minik8s/v1/ingress/secrets";
 /// Gives a node the cluster's `registries.yaml`.
 pub const REGISTRIES: &str = "/minik8s/v1/registries";
 pub const SETTINGS: &str = "/minik8s/v1/settings";
+/// A GET reports on the cluster's settings, and a POST changes some.
+pub const CLUSTER_SETTINGS: &str = "/minik8s/v1/cluster-settings";
+/// A POST gives the cluster's settings to a server, with their credentials.
+pub const SERVER_SETTINGS: &str = "/minik8s/v1/server-settings";
 pub const STATUS: &str = "/minik8s/v1/status";
 pub const SERVERS: &str = "/minik8s/v1/servers";
 pub const TOKENS: &str = "/minik8s/v1/tokens";
@@ -57,6 +61,11 @@ pub fn server(member: &str) -> String {
 /// The path of a server's manifests, by member ID.
 pub fn manifests(member: &str) -> String {
     format!("{MANIFESTS}?member={}", utf8_percent_encode(member, NON_ALPHANUMERIC))
+}
+
+/// The path of the value of one of the cluster's settings.
+pub fn cluster_setting(name: &str) -> String {
+    child(CLUSTER_SETTINGS, name)
 }
 
 pub fn signing_key(id: &str) -> String {
