@@ -53,6 +53,7 @@ mod protobuf;
 mod quota;
 mod rbac;
 mod rehearsal;
+mod replicas;
 mod restrictions;
 mod reverse_tunnel;
 mod secret_values;

@@ -1,55 +1,7 @@
 //! The trash of three servers, which reach each other over the loopback interface.
 
-use std::net::TcpListener;
-
 use super::*;
-
-/// A server that is not running.
-struct Stopped {
-    dir: TempDir,
-    address: SocketAddr,
-}
-
-impl Stopped {
-    fn new() -> Stopped {
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        Stopped { dir: tempfile::tempdir().unwrap(), address }
-    }
-
-    fn config(&self) -> Config {
-        let name = Some(format!("server-{}", self.address.port()));
-        Config { name, bind: self.address, advertise_address: Some(self.address.ip()), ..config(&self.dir) }
-    }
-
-    async fn start(self) -> Cluster {
-        let config = self.config();
-        let store_config = store::Config::new(self.dir.path().join("store"));
-        let store = Store::open_in_cluster(store_config, config.peers.clone()).await.unwrap();
-        Cluster { server: Server::start(config, store).await.unwrap(), dir: self.dir }
-    }
-
-    async fn join(self, leader: &Cluster) -> Cluster {
-        let request = serde_json::to_value(server_join_request(&self.config())).unwrap();
-        let response = leader.call("POST", paths::SERVERS, request).await;
-        assert_eq!(response.code, 200, "{}", response.body);
-        let id = save_join_response(self.dir.path(), &serde_json::from_value(response.body).unwrap()).unwrap();
-        store::prepare_join(&self.dir.path().join("store"), id).unwrap();
-        let joined = self.start().await;
-        let membership = leader.server.app.storage.store.raw().membership();
-        wait_until("the server votes", || membership.borrow().voters.contains(&id)).await;
-        joined
-    }
-}
-
-/// Stops a server without letting it finish anything.
-async fn kill(cluster: Cluster) -> Stopped {
-    let Cluster { server, dir } = cluster;
-    let address = server.address();
-    let store = server.app.storage.store.raw().clone();
-    drop(server);
-    store.shutdown().await.unwrap();
-    Stopped { dir, address }
-}
+use crate::tests::replicas::{Stopped, kill};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deletion_outlives_its_server_and_a_purge_reaches_one_that_was_down() {
