@@ -21,6 +21,7 @@ pub mod kubeconfig;
 pub mod pods;
 pub mod remove;
 pub mod server;
+pub mod settings;
 pub mod signing;
 pub mod snapshot;
 pub mod status;

@@ -136,6 +136,7 @@ fn run(mut command: Command) -> anyhow::Result<ExitCode> {
         Command::Doctor(flags) => return with_runtime(commands::doctor::run(flags)),
         Command::History(flags) => with_runtime(commands::history::run(flags)),
         Command::Console(flags) => with_runtime(commands::console::run(flags)),
+        Command::Settings(flags) => return with_runtime(commands::settings::run(flags)),
         Command::Drain(flags) => with_runtime(commands::drain::run(flags)),
         Command::Remove { server, member, if_absent, output } => {
             with_runtime(commands::remove::run(server, member, if_absent, output))

@@ -2,6 +2,7 @@
 
 pub mod change;
 pub mod settle;
+pub mod target;
 
 use std::time::Duration;
 

@@ -28,6 +28,7 @@ mod pods;
 pub mod repository;
 mod schedules;
 pub mod server;
+mod settings_command;
 mod snapshot;
 mod storage;
 mod token;
@@ -59,6 +60,7 @@ pub use self::{
     networks::Networks,
     pods::{Logs, Ps},
     server::*,
+    settings_command::{SettingsAction, SettingsCommand, SettingsFormat, SettingsLocation},
     snapshot::{RestoreMode, SnapshotAction},
     token::{Token, TokenAction},
     upgrade::{Upgrade, UpgradePolicy},
@@ -119,6 +121,8 @@ pub enum Command {
         #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT")]
         output: Output,
     },
+    /// Show, compare and change the settings that all servers share.
+    Settings(SettingsCommand),
     /// Cordon a node, evict its pods, and move their local volumes to other nodes.
     Drain(drain::Drain),
     /// Upgrade all servers and agents to a signed release, one at a time. Pods keep running.

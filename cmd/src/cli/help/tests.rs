@@ -8,7 +8,8 @@ const SCREEN_LINES: usize = 24;
 const SCREEN_COLUMNS: usize = 100;
 
 /// The commands that have no result to report: they run, start or stop something, or print one value or a stream.
-const WITHOUT_JSON: &str = "agent, dev exec, dev stop, dev start, envtest, console, logs, backup get, completion, stop";
+const WITHOUT_JSON: &str = "agent, dev exec, dev stop, dev start, envtest, console, logs, backup get, completion, stop, \
+    settings get";
 
 fn all_commands() -> Vec<(String, Command)> {
     let mut all = Vec::new();
@@ -51,7 +52,7 @@ fn every_command_follows_the_conventions() {
         });
         assert_ne!(
             has_json,
-            command.has_subcommands() || WITHOUT_JSON.split(", ").any(|it| it == path),
+            command.has_subcommands() && path != "settings" || WITHOUT_JSON.split(", ").any(|it| it == path),
             "{path}: -o json"
         );
         assert_eq!(command.find_subcommand("ls").is_some(), command.find_subcommand("list").is_some(), "{path}");

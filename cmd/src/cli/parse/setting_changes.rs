@@ -16,6 +16,8 @@ use crate::cli::k3s;
 /// The arguments of flags by name, for [`cluster_settings::files::capture`]. `None` is the default.
 pub type Texts = BTreeMap<String, Option<Vec<String>>>;
 
+/// In place of a file or a credential, leaves a setting as it is.
+pub const KEEP: &str = "(keep)";
 /// In place of a value, returns a setting to its default.
 const NULL: &str = "null";
 /// The origin of a setting that the user has not given.
@@ -30,7 +32,7 @@ pub fn from_file(path: &Path) -> Result<Texts, clap::Error> {
     let mut texts = to_texts(&schema, given, report)?;
     let dir = path.parent().unwrap_or(Path::new(""));
     for (_, files) in texts.iter_mut().filter(|(name, _)| table::format(name).is_some()) {
-        for file in files.iter_mut().flatten() {
+        for file in files.iter_mut().flatten().filter(|file| file.as_str() != KEEP) {
             *file = dir.join(&*file).to_string_lossy().into_owned();
         }
     }
