@@ -121,9 +121,12 @@ fn warnings(status: &ClusterStatus, settings: &SettingsStatus, program: &str, to
     if let Some(leader) = leader
         && let Some(url) = leader.url.as_deref()
     {
-        // A joining server gets the cluster's settings, once there are any.
-        let flags = if settings.version == 0 { networks(status) } else { String::new() };
-        let server = format!("{program} server{flags}{}", vip::flag(Dual::from_values(vips::of_member(leader))));
+        // A joining server gets the cluster's settings, but not those that are left to each server.
+        let server = if settings.version > 0 && settings.undecided.is_empty() {
+            format!("{program} server")
+        } else {
+            format!("{program} server{}{}", networks(status), vip::flag(Dual::from_values(vips::of_member(leader))))
+        };
         let server = if is_external(status) { format!("{server} DATASTORE-FLAGS") } else { server };
         let url = vips::url(leader).unwrap_or_else(|| url.to_owned());
         lines.push(format!("add a server:  {}", join::command(&server, &url, token_file)));
@@ -228,13 +231,11 @@ mod tests {
             decode(json!({"leader": "1", "members": [{"id": "1", "url": "https://h1:1"}], "networks": networks}));
         let text = |settings: Value| warnings(&status, &serde_json::from_value(settings).unwrap(), "minik8s", "FILE");
         assert!(text(json!({})).contains("minik8s server --cluster-cidr 10.1.0.0/16 --join"));
+        assert!(text(json!({"version": 1})).contains("minik8s server --join"));
         let adopted = text(json!({"version": 1, "undecided": {"acme-email": {"a": {"texts": ["x"]}, "b": null}}}));
-        for expected in [
-            "minik8s server --join",
-            "ERROR: The servers differ in acme-email",
-            "(default) on b; x on a",
-            "minik8s settings adopt SERVER",
-        ] {
+        for expected in
+            ["ERROR: The servers differ in acme-email", "(default) on b; x on a", "minik8s settings adopt SERVER"]
+        {
             assert!(adopted.contains(expected), "{expected}: {adopted}");
         }
     }
