@@ -37,6 +37,7 @@ pub fn describe(record: &Record, server: &Server, cluster: &Cluster) -> Settings
         undecided: settings.undecided.iter().map(by_server).collect(),
         servers: labels.iter().map(of_server).collect(),
         changes: record.changes.clone(),
+        rolling_out: record.rollout.is_some() || record.turn.is_some(),
     }
 }
 

@@ -6,6 +6,8 @@
 //! | where | because 0.3.0 |
 //! |---|---|
 //! | `api`: `ClusterStatus::quota`; `store`, `apiserver`: a member's `memory_bytes` | omits them |
+//! | `api`: `JoinSettings::Own`; `apiserver`: `SettingsHandler::beyond_old_servers` | keeps no settings in the cluster |
+//! | `machine`: `config_check::check_rollback`; `minik8s`: `upgrade_check::rollback` | reads only its config files |
 //! | `apiserver`: `storage::quota::baseline` | grows the store without updating the baselines |
 //! | `apiserver`: `cluster::snapshot::archive` | rejects an archive with an entry for its format |
 //! | `apiserver`: `cluster::status::backups` | records only the schedule of its backups |
@@ -24,6 +26,7 @@
 //! | the node: `preflight::old_pods` | still serves shims that predate it |
 //! | the node: `volumes::pending_restore` | refuses the node's patch of a volume |
 //! | the volume protocol's `MIN_VERSION` and `version`; `operations`: `node_client` | speaks and checks version 5 |
+//! | `operations`: `settings::settle` | keeps no settings for its cluster |
 //! | `operations`: `backup::server_dirs` | does not send a server's manifests |
 //! | `backup`: `placeholderCtime`, the pack size, the salt of nodes | writes to and prunes the same repository |
 //! | `doctor`: `restriction_applies`, `host_port_refused` | enforces less, and reports no ports of programs |

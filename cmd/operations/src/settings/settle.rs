@@ -28,8 +28,8 @@ pub enum Outcome {
 
 /// The settings while no change is under way.
 pub struct Settled {
-    /// The name of the server that was asked.
-    server: Option<String>,
+    /// The name and the ID of the server that was asked. The ID stands for a name that several servers have.
+    names: Vec<String>,
     status: SettingsStatus,
 }
 
@@ -41,11 +41,12 @@ pub async fn wait(admin: &AdminClient, timeout: Duration, grace: Duration, repor
     let mut last_progress = String::new();
     loop {
         match observe(admin).await {
-            Ok((server, status)) => {
-                let Some(change) = status.changes.iter().find(|change| !has_ended(change)) else {
-                    return Ok(Outcome::Settled(Settled { server, status }));
+            Ok((names, status)) => {
+                let progress = match status.changes.iter().find(|change| !has_ended(change)) {
+                    Some(change) => describe_progress(change, &status),
+                    None if status.rolling_out => "the servers take their turns".to_owned(),
+                    None => return Ok(Outcome::Settled(Settled { names, status })),
                 };
-                let progress = describe_progress(change, &status);
                 ensure!(
                     began.elapsed() < timeout,
                     "a change of the cluster's settings has not ended after {} seconds: {progress}",
@@ -65,12 +66,13 @@ pub async fn wait(admin: &AdminClient, timeout: Duration, grace: Duration, repor
     }
 }
 
-async fn observe(admin: &AdminClient) -> Result<(Option<String>, SettingsStatus)> {
+async fn observe(admin: &AdminClient) -> Result<(Vec<String>, SettingsStatus)> {
     let request = admin.request(Method::GET, paths::STATUS).timeout(STATUS_TIMEOUT).without_retries();
     let cluster: ClusterStatus = request.fetch_json("get the cluster status").await?;
     ensure!(cluster.has_leader(), "the cluster has no leader");
     let own = cluster.members.iter().find(|member| member.id == cluster.id);
-    Ok((own.and_then(|member| member.name.clone()), poll(admin).await?))
+    let names = Vec::from_iter(own.and_then(|member| member.name.clone()).into_iter().chain([cluster.id.clone()]));
+    Ok((names, poll(admin).await?))
 }
 
 impl Settled {
@@ -81,14 +83,14 @@ impl Settled {
 
     /// The settings for which this server's flags have a value that the cluster does not use.
     pub fn overridden(&self) -> &[String] {
-        let own = self.status.servers.iter().find(|server| Some(&server.name) == self.server.as_ref());
+        let own = self.status.servers.iter().find(|server| self.names.contains(&server.name));
         own.map(|server| server.overridden.as_slice()).unwrap_or_default()
     }
 
     /// Finds a change that this server's flags have made after the change `previous_id` and since a Unix time, and that
     /// was taken back.
     pub fn taken_back(&self, previous_id: u64, since: i64) -> Option<&Change> {
-        let is_own = |change: &Change| change.user.is_none() && Some(&change.server) == self.server.as_ref();
+        let is_own = |change: &Change| change.user.is_none() && self.names.contains(&change.server);
         let is_new = |change: &Change| change.id > previous_id && change.unix_time() >= since;
         self.status.changes.iter().find(|change| change.phase == Phase::TakenBack && is_own(change) && is_new(change))
     }
@@ -115,7 +117,7 @@ mod tests {
                 change(4, "a", None, "Applied"),
             ],
         });
-        let settled = Settled { server: Some("a".to_owned()), status: serde_json::from_value(status).unwrap() };
+        let settled = Settled { names: vec!["a".to_owned()], status: serde_json::from_value(status).unwrap() };
         for (previous_id, since, expected) in [(0, 1, Some(1)), (1, 0, None), (0, 2, None)] {
             assert_eq!(settled.taken_back(previous_id, since).map(|change| change.id), expected);
         }

@@ -65,10 +65,12 @@ pub fn overridden(settled: &Settled) -> Vec<Overridden> {
 }
 
 fn set_command(name: &str, values: &[String]) -> String {
-    let value = values.join(",");
-    let is_shown = !values.is_empty() && !config_file::is_secret(name) && config_file::redact_url(&value) == value;
-    let value = if is_shown { shell_word(Path::new(&value)) } else { "VALUE".to_owned() };
-    format!("minik8s settings set {name}={value}")
+    let is_secret = config_file::is_secret(name) || values.iter().any(|value| config_file::redact_url(value) != *value);
+    if is_secret || values.is_empty() {
+        return format!("minik8s settings set {name}=VALUE");
+    }
+    let pairs = Vec::from_iter(values.iter().map(|value| format!("{name}={}", shell_word(Path::new(value)))));
+    format!("minik8s settings set {}", pairs.join(" "))
 }
 
 #[cfg(test)]

@@ -33,6 +33,8 @@ pub struct SettingsStatus {
     pub servers: Vec<ServerSettings>,
     /// The last changes, oldest first.
     pub changes: Vec<Change>,
+    /// Whether servers may be restarting in turn, also to return from a change that is taken back.
+    pub rolling_out: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
