@@ -23,6 +23,49 @@ pub fn candidates() -> Vec<IpAddr> {
     entries.iter().filter_map(candidate).collect()
 }
 
+/// An address of this machine on a network that carries broadcasts to other machines.
+#[derive(Clone, Debug)]
+pub struct LanAddress {
+    pub interface: String,
+    pub index: u32,
+    pub mac: [u8; 6],
+    pub ip: IpAddr,
+    netmask: IpAddr,
+}
+
+impl LanAddress {
+    /// Whether `ip` is in this address's subnet.
+    pub fn is_neighbor(&self, ip: IpAddr) -> bool {
+        self.subnet_of(ip) == self.subnet_of(self.ip)
+    }
+
+    /// Applies the netmask. Returns `None` for an address of the other family.
+    pub(crate) fn subnet_of(&self, ip: IpAddr) -> Option<IpAddr> {
+        match (ip, self.netmask) {
+            (IpAddr::V4(ip), IpAddr::V4(netmask)) => Some(IpAddr::V4(ip & netmask)),
+            (IpAddr::V6(ip), IpAddr::V6(netmask)) => Some(IpAddr::V6(ip & netmask)),
+            _ => None,
+        }
+    }
+}
+
+/// Returns this machine's addresses on LANs. Loopback, tunnels and the networks of pods and guests are none.
+pub fn lan_addresses() -> Vec<LanAddress> {
+    let mut entries: Vec<InterfaceAddress> = nix::ifaddrs::getifaddrs().into_iter().flatten().collect();
+    entries.retain(|entry| entry.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_BROADCAST));
+    let lan_address = |entry: &InterfaceAddress| {
+        let ip = ip_of(entry.address?)?;
+        let netmask = ip_of(entry.netmask?)?;
+        // An IPv4 address may have a label, such as `eth0:1`.
+        let interface = entry.interface_name.split(':').next().filter(|name| is_on_lan(name, ip, netmask))?;
+        let mut of_interface = entries.iter().filter(|other| other.interface_name == interface);
+        let link = of_interface.find_map(|other| other.address.as_ref()?.as_link_addr())?;
+        let index = u32::try_from(link.ifindex()).ok()?;
+        Some(LanAddress { interface: interface.to_owned(), index, mac: link.addr()?, ip, netmask })
+    };
+    entries.iter().filter_map(lan_address).collect()
+}
+
 /// Whether this machine has the address, and a program can listen on it.
 pub fn is_assigned(ip: IpAddr) -> bool {
     // With `ip_nonlocal_bind`, which is common beside keepalived, any address can be bound.
@@ -62,6 +105,21 @@ mod tests {
     fn address_on_no_interface_is_remote_unless_loopback() {
         for (ip, expected) in [("203.0.113.77", true), ("127.0.0.2", false), ("0.0.0.0", false)] {
             assert_eq!(is_remote(ip.parse().unwrap()), expected, "{ip}");
+        }
+    }
+
+    #[test]
+    fn neighbors_are_in_the_subnet() {
+        for (ip, netmask, other, expected) in [
+            ("192.168.1.5", "255.255.255.0", "192.168.1.9", true),
+            ("192.168.1.5", "255.255.255.0", "192.168.2.9", false),
+            ("192.168.1.5", "255.255.255.0", "fd00::9", false),
+            ("fd00::5", "ffff:ffff:ffff:ffff::", "fd00::9", true),
+            ("fd00::5", "ffff:ffff:ffff:ffff::", "::1", false),
+        ] {
+            let [ip, netmask, other] = [ip, netmask, other].map(|text| text.parse::<IpAddr>().unwrap());
+            let lan = LanAddress { interface: "eth0".to_owned(), index: 2, mac: [2; 6], ip, netmask };
+            assert_eq!(lan.is_neighbor(other), expected, "{ip} {other}");
         }
     }
 

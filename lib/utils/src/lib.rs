@@ -9,6 +9,7 @@ pub mod file_system;
 mod fnv;
 pub mod host_address;
 pub mod isolation;
+pub mod lan_discovery;
 pub mod lock_file;
 pub mod memory;
 mod opaque_error;
