@@ -2,6 +2,7 @@
 
 pub mod bootstrap;
 pub mod clone;
+pub mod discovery;
 pub mod join_tokens;
 pub mod local_node;
 pub mod manifests;
@@ -11,6 +12,7 @@ pub mod peers;
 pub mod raft_transport;
 pub mod rehearsal;
 pub mod restored_nodes;
+pub mod settings;
 pub mod shared_secrets;
 pub mod snapshot;
 pub mod status;
@@ -25,8 +27,8 @@ use tokio::sync::{Mutex, watch};
 use crate::{
     cidrs::Network,
     cluster::{
-        local_node::LocalNode, peers::Peers, shared_secrets::verifiers::Verifiers, status::local_report::LocalReport,
-        upgrade::state::UpgradeState,
+        discovery::Discovery, local_node::LocalNode, peers::Peers, shared_secrets::verifiers::Verifiers,
+        status::local_report::LocalReport, upgrade::state::UpgradeState,
     },
     config::{self, Config},
     pki::{Pki, tls_configs::TlsConfigs},
@@ -54,12 +56,14 @@ pub struct ClusterState {
     pub etcd_urls: Vec<String>,
     /// The `--join` flags.
     join_urls: Vec<String>,
+    discovery: Discovery,
     pub tls: watch::Receiver<TlsConfigs>,
     pub peers: Arc<Peers>,
     /// The thread that runs Raft transport connections.
     pub raft_thread: StoreThread,
     pub local_node: LocalNode,
     shared_secrets: Verifiers,
+    pub settings: settings::SettingsState,
     pub report: LocalReport,
     upgrade: UpgradeState,
     /// Serializes membership changes.
@@ -95,11 +99,13 @@ impl ClusterState {
             load_balancer_pool: config.load_balancer_pool.clone(),
             etcd_urls: config.etcd_urls.clone(),
             join_urls: config.join.clone(),
+            discovery: Discovery::new(config, network.advertised.address, pki),
             tls,
             peers: config.peers.clone(),
             raft_thread,
             local_node: LocalNode::new(config.node_monitor_grace),
             shared_secrets: Verifiers::new(&config.access.shared_secrets, pki),
+            settings: settings::SettingsState::new(config.settings.clone()),
             report: Default::default(),
             upgrade: UpgradeState::new(&config.data_dir),
             membership_lock: Mutex::default(),

@@ -18,7 +18,7 @@ use crate::{
     audit::AuditOptions,
     authn::{AuthenticationOptions, TokenOptions, oidc::OidcOptions},
     cidrs::{AdvertisedAddress, ServiceRanges},
-    cluster::{peers::Peers, shared_secrets::proof::SharedSecrets},
+    cluster::{peers::Peers, settings::SettingsHandler, shared_secrets::proof::SharedSecrets},
     error::Error,
     history::options::HistoryOptions,
     registry::node_port_range::NodePortRange,
@@ -54,7 +54,7 @@ pub struct Config {
     pub load_balancer_pool: String,
     /// The Raft transport that the store was opened with.
     pub peers: Arc<Peers>,
-    /// The `--join` URLs. This server announces its address to them until a peer connects to it.
+    /// The `--join` URLs. A new member announces its address to them, and any member looks for lost peers there.
     pub join: Vec<String>,
     /// The etcd API's client URLs, for the member list.
     pub etcd_urls: Vec<String>,
@@ -68,6 +68,8 @@ pub struct Config {
     pub disabled: api::components::Disabled,
     /// A development server keeps no deleted objects, and its claims need no backup.
     pub is_development: bool,
+    /// `None` if the cluster keeps no settings, and the flags alone count.
+    pub settings: Option<Arc<dyn SettingsHandler>>,
 }
 
 /// Authentication, authorization, admission and audit configuration files, and the secrets for joining.

@@ -15,7 +15,7 @@
 //!
 //! - `aggregator`, `crd_watch`: APIServices and CustomResourceDefinitions
 //! - `egress`: connections to kubelets, pods and webhooks
-//! - `cluster`: bootstrap objects, joining of nodes and servers, the Raft transport, snapshots, upgrades
+//! - `cluster`: bootstrap objects, joining of nodes and servers, the Raft transport, settings, snapshots, upgrades
 //! - `history`: who changed which fields, and Events beyond their TTL
 //! - `trash`: deleted objects, for `minik8s undelete`; it shares `replicated_log` with the history
 //! - `trust`: certificate revocation and CA rotation
@@ -106,6 +106,7 @@ pub use cluster::{
     peers::Peers,
     rehearsal::check_restored,
     restored_nodes::open_node_names,
+    settings::{RequestCredentials, SettingsHandler, SettingsStore, StoredSettings},
     shared_secrets::proof::{BoundSecret, PROOF_HEADER, PROOF_PARAMETER, SharedSecrets},
     snapshot::{DATA_FORMAT, Snapshot, SnapshotKeys, SnapshotStream, Snapshots},
     status::local_report::VipState,
@@ -223,6 +224,8 @@ impl Server {
             .tasks
             .spawn(response::open_lists::run(server.app.caches.open_lists.clone(), server.app.storage.clone()).boxed());
         server.tasks.spawn(raft_transport::run(server.app.clone()).boxed());
+        server.tasks.spawn(raft_transport::search::run(server.app.clone()).boxed());
+        server.tasks.spawn(cluster::discovery::respond(server.app.clone()).boxed());
         server.tasks.spawn(members::reconcile::watch_for_removal(server.app.clone()).boxed());
         server.tasks.spawn(
             members::partition::run(server.app.storage.store.raw().clone(), server.app.cluster.partitioned.clone())

@@ -45,6 +45,7 @@ mod manifests;
 mod members;
 mod memory;
 mod migrate;
+mod moved_servers;
 mod network;
 mod nodes;
 mod plugins;
@@ -187,6 +188,7 @@ fn config(dir: &TempDir) -> Config {
         peers: Arc::default(),
         disabled: Default::default(),
         is_development: false,
+        settings: None,
         etcd_urls: Vec::new(),
         cluster_domain: crate::DEFAULT_CLUSTER_DOMAIN.to_owned(),
         node_ports: Default::default(),

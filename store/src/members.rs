@@ -75,6 +75,9 @@ pub struct MemberInfo {
     /// this field drops it when it rewrites its record, and then no longer counts. See `api::release_0_3_0`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<u64>,
+    /// The name by which other machines find the member on its LAN. `None` if they cannot.
+    #[serde(rename = "discoveryID", skip_serializing_if = "Option::is_none")]
+    pub discovery_id: Option<String>,
 }
 
 impl MemberInfo {

@@ -10,7 +10,10 @@ use std::{
 
 use api::{
     net::{cidr::Cidr, ingress_class, ip_family::Dual},
-    well_known::{ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION, SERVERS_ANNOTATION, SERVICE_NAME_LABEL, SKIP_MIRROR_LABEL},
+    well_known::{
+        ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION, SERVER_HINTS_ANNOTATION, SERVERS_ANNOTATION, SERVICE_NAME_LABEL,
+        SKIP_MIRROR_LABEL,
+    },
 };
 use bytes::Bytes;
 use futures_util::future::{try_join_all, try_join3};
@@ -31,7 +34,7 @@ use crate::{
     aggregator,
     app::App,
     cidrs::{AdvertisedAddress, Network},
-    cluster::{ClusterState, members, peers::REJOIN_ADVICE},
+    cluster::{ClusterState, discovery, members, peers::REJOIN_ADVICE, settings},
     config::DEFAULT_CLUSTER_DOMAIN,
     error::Error,
     flowcontrol,
@@ -57,7 +60,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Bootstraps at startup, waiting for quorum if needed.
-pub async fn initialize(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
+pub async fn initialize(app: &Arc<App>, advertised: AdvertisedAddress) -> Result<(), Error> {
     let mut log_throttle = LogThrottle::default();
     loop {
         let bootstrap_error =
@@ -109,7 +112,8 @@ pub async fn initialize(app: &App, advertised: AdvertisedAddress) -> Result<(), 
     }
 }
 
-async fn try_bootstrap(app: &App, advertised: AdvertisedAddress) -> Result<(), Error> {
+async fn try_bootstrap(app: &Arc<App>, advertised: AdvertisedAddress) -> Result<(), Error> {
+    settings::admit(app).await?;
     let announced = members::announce(&app.cluster).await;
     announced.map_err(|status| Error::Bootstrap { object: "this server".into(), problem: status.message })?;
     members::fencing::advance_epoch(&app.cluster).await;
@@ -124,7 +128,6 @@ async fn try_bootstrap(app: &App, advertised: AdvertisedAddress) -> Result<(), E
     // Ignore a failure, because fixing it may need a serving API: clients must free space in a full store, or a
     // controller must finish deleting a namespace. [`reconcile_forever`] retries and logs.
     let _ = ensure_optional(app, advertised).await;
-    components::warn_of_mismatch(app);
     Ok(())
 }
 
@@ -193,17 +196,35 @@ async fn ensure_defaults_and_endpoints(app: &App, advertised: AdvertisedAddress)
     let addresses = active_server_ips(&app.cluster, AdvertisedAddress { address, ..advertised });
     let mut slice = endpoint_slice(&addresses, advertised.port);
     api::meta::set_annotation(&mut slice, SERVERS_ANNOTATION, &server_urls(&app.cluster).join(","));
-    // The annotation stays while the server starts, or a waiting Service would be granted the address meanwhile.
-    let published_vips = || {
+    if let Some(vips) = vip_list(app) {
+        api::meta::set_annotation(&mut slice, API_VIP_ANNOTATION, &vips);
+    }
+    let members = app.storage.store.raw().snapshot().members();
+    let mut hints = vip_urls(app);
+    hints.extend(members.values().filter_map(discovery::id_of).map(|id| id.to_string()));
+    if !hints.is_empty() {
+        api::meta::set_annotation(&mut slice, SERVER_HINTS_ANNOTATION, &hints.join(","));
+    }
+    replace(app, "", "endpoints", "default", endpoints(&addresses, advertised.port)).await?;
+    replace(app, "discovery.k8s.io", "endpointslices", "default", slice).await
+}
+
+/// Returns the API's virtual IPs, separated by commas. While the server starts they are the published ones, or a
+/// waiting Service would be granted the address meanwhile.
+fn vip_list(app: &App) -> Option<String> {
+    let published = || {
         let stored =
             app.storage.find(kind_of("discovery.k8s.io", "endpointslices"), "default", "kubernetes").ok()??;
         api::meta::annotation(&stored, API_VIP_ANNOTATION).map(str::to_owned)
     };
-    if let Some(vips) = app.cluster.report.vip_list().or_else(published_vips).filter(|vips| !vips.is_empty()) {
-        api::meta::set_annotation(&mut slice, API_VIP_ANNOTATION, &vips);
-    }
-    replace(app, "", "endpoints", "default", endpoints(&addresses, advertised.port)).await?;
-    replace(app, "discovery.k8s.io", "endpointslices", "default", slice).await
+    app.cluster.report.vip_list().or_else(published).filter(|vips| !vips.is_empty())
+}
+
+/// Returns the URLs of the API's virtual IPs, also without a quorum.
+pub fn vip_urls(app: &App) -> Vec<String> {
+    let vips = vip_list(app).unwrap_or_default();
+    let ips = vips.split(',').filter_map(|text| text.parse::<IpAddr>().ok());
+    ips.map(|ip| format!("https://{}", SocketAddr::new(ip, app.cluster.network.advertised.port))).collect()
 }
 
 const SERVICE_CIDRS: (&str, &str) = ("networking.k8s.io", "servicecidrs");

@@ -13,13 +13,13 @@ use std::{
 };
 
 use api::{
-    cluster_api::{MemberResponse, NetworkFlags, ServerJoinRequest, ServerJoinResponse, paths},
+    cluster_api::{JoinSettings, MemberResponse, NetworkFlags, ServerJoinRequest, ServerJoinResponse, paths},
     components::Disabled,
     net::{cidr::Cidr, ip_family::Dual},
 };
 use axum::body::Body;
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use kinds::{
     catalog::core,
     status::{Reason, Status},
@@ -85,6 +85,7 @@ pub fn server_join_request(config: &Config) -> ServerJoinRequest {
         },
         datastore: None,
         memory_bytes: None,
+        settings: JoinSettings::Inherited,
     }
 }
 
@@ -96,17 +97,18 @@ fn normalize_cidrs(ranges: &str) -> String {
 /// Builds a request for the server at `url`, with this cluster's settings.
 fn request_for(cluster: &ClusterState, name: String, url: String) -> ServerJoinRequest {
     let networks = cluster.network_flags();
-    ServerJoinRequest { name, url, node: None, networks, datastore: datastore_id(cluster), memory_bytes: None }
+    let (datastore, settings) = (datastore_id(cluster), JoinSettings::Inherited);
+    ServerJoinRequest { name, url, node: None, networks, datastore, memory_bytes: None, settings }
 }
 
 fn datastore_id(cluster: &ClusterState) -> Option<String> {
     cluster.store.raw().datastore().map(|datastore| datastore.cluster_id)
 }
 
-/// Handles a server's request to join.
-pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
+/// Fails unless the request has the server token or a secret that joins servers, or is an administrator's.
+pub async fn authenticate_server(app: &App, identity: &Identity, headers: &HeaderMap) -> Result<(), Status> {
     let server_token = app.pki().server_token.to_string();
-    let presented = bearer(request.headers());
+    let presented = bearer(headers);
     let role = shared_secrets::role(&app.cluster, &app.trust, &app.storage, presented).await?;
     let is_server_token = presented.is_some_and(|presented| same_secret(presented, &server_token));
     if !is_server_token && role != Some(Role::Server) && !identity.in_group(MASTERS) {
@@ -123,7 +125,14 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
         };
         return Err(Status::new(Reason::Unauthorized, explanation));
     }
-    let bytes = body::read(request.into_body()).await?;
+    Ok(())
+}
+
+/// Handles a server's request to join.
+pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Result<Response<Body>, Status> {
+    let (head, content) = request.into_parts();
+    authenticate_server(app, identity, &head.headers).await?;
+    let bytes = body::read(content).await?;
     let join_request = parse_join_request(&bytes)?;
     if let Some(forwarded) = forward_to_leader(&app.cluster, Method::POST, paths::SERVERS, bytes).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
@@ -240,6 +249,11 @@ fn check_cluster_flags(cluster: &ClusterState, join_request: &ServerJoinRequest)
             Some(_) => "this cluster is in an external etcd: use the same --datastore-endpoint and --datastore-prefix",
             None => "this cluster uses the embedded store: remove --datastore-endpoint",
         }));
+    }
+    match join_request.settings {
+        JoinSettings::Own => cluster.settings.check_old_server()?,
+        JoinSettings::Inherited => {}
+        JoinSettings::Kept => return Ok(()),
     }
     let ours = cluster.network_flags();
     let theirs = &join_request.networks;
@@ -545,6 +559,7 @@ fn classify_failure(error: store::Error) -> Result<AttemptEffect, Status> {
 pub async fn announce(cluster: &ClusterState) -> Result<(), Status> {
     fencing::check_identity(cluster).await?;
     let id = cluster.store.raw().status().member_id;
+    take_over_address(cluster, id).await?;
     // `Err` skips the write, because the record is already current or marks this server as removed.
     let decide = |mut members: BTreeMap<u64, MemberInfo>| {
         let stored = members.remove(&id).unwrap_or_default();
@@ -553,11 +568,34 @@ pub async fn announce(cluster: &ClusterState) -> Result<(), Status> {
             peer_urls: vec![cluster.url()],
             client_urls: cluster.etcd_urls.clone(),
             memory_bytes: cluster.store.raw().configured_quota().memory_bytes(),
+            discovery_id: cluster.discovery_id().as_ref().map(ToString::to_string),
             ..stored
         };
         if stored.removed || stored == info { Err(()) } else { Ok(info) }
     };
     update_record(&cluster.store, id, decide).await.map(|_| ())
+}
+
+/// Removes this server's address from the record of a member that had it before, as when two servers swap theirs. That
+/// member has none until it announces its own.
+async fn take_over_address(cluster: &ClusterState, id: u64) -> Result<(), Status> {
+    let url = cluster.url();
+    let members = cluster.store.raw().snapshot().members();
+    if members.get(&id).is_some_and(|info| info.removed) {
+        return Ok(());
+    }
+    for (other, info) in members {
+        if other == id || !has_peer_url(&info, &url) {
+            continue;
+        }
+        // `Err` skips the write, because that member has announced its new address meanwhile.
+        let without_address = |mut members: BTreeMap<u64, MemberInfo>| {
+            let stored = members.remove(&other).filter(|stored| has_peer_url(stored, &url));
+            stored.map(|stored| MemberInfo { peer_urls: Vec::new(), ..stored }).ok_or(())
+        };
+        update_record(&cluster.store, other, without_address).await.map(drop)?;
+    }
+    Ok(())
 }
 
 /// Writes the files from a join response. Returns the member ID.

@@ -6,7 +6,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
@@ -15,7 +15,7 @@ use http::{HeaderMap, HeaderName};
 use parking_lot::{Mutex, MutexGuard};
 use store::{MemberInfo, OutgoingSnapshot, PeerTransport};
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{Notify, mpsc, watch},
     task::JoinSet,
 };
 
@@ -51,6 +51,12 @@ pub struct Peers {
     links: Mutex<HashMap<u64, Link>>,
     /// For each member, the server that last connected as that member. Only its messages are accepted.
     pub(crate) admitted: watch::Sender<BTreeMap<u64, PeerIdentity>>,
+    /// The addresses at which a search has found members that have not connected since.
+    pub(crate) found: watch::Sender<BTreeMap<u64, String>>,
+    /// Starts a search. Notified when a member has no address, or its connection ends.
+    pub(crate) member_lost: Notify,
+    /// Whether a search has ended since the start.
+    pub(crate) has_searched: AtomicBool,
     /// The members to which the last connection failed because their CA is not this server's.
     pub(crate) untrusted: Mutex<BTreeSet<u64>>,
     /// Removed members, whose messages are rejected.
@@ -105,20 +111,43 @@ impl Peers {
         self.admitted.send_if_modified(|admitted| {
             admitted.insert(peer.member, peer.clone()).is_none_or(|previous| !previous.is_same_instance(peer))
         });
+        self.found.send_if_modified(|found| found.remove(&peer.member).is_some());
     }
 
-    /// Falls back to a member's stored address, if `url` is the one that it reported.
+    /// Sends a member's messages to `url`. That does not admit the server there: it is checked when it connects.
+    pub(crate) fn set_found(&self, id: u64, url: &str) {
+        self.found.send_modify(|found| drop(found.insert(id, url.to_owned())));
+        self.untrusted.lock().remove(&id);
+    }
+
+    /// Falls back to a member's stored address, if `url` is the one that was learned.
     pub(crate) fn forget_address(&self, id: u64, url: &str) {
         self.admitted.send_modify(|admitted| admitted.retain(|_, peer| peer.member != id || peer.url != url));
+        self.found.send_modify(|found| found.retain(|member, found_url| *member != id || found_url.as_str() != url));
     }
 
-    /// Returns peer addresses, preferring reported ones over stored ones.
+    /// Returns the latest address that each peer has reported or was found at.
+    pub(crate) fn learned_addresses(&self) -> BTreeMap<u64, String> {
+        let mut urls: BTreeMap<u64, String> =
+            self.admitted.borrow().iter().map(|(id, peer)| (*id, peer.url.clone())).collect();
+        urls.extend(self.found.borrow().clone());
+        urls
+    }
+
+    /// Returns the learned addresses of the peers that have not been removed.
+    pub(crate) fn addresses_to_pass_on(&self) -> Vec<String> {
+        let mut urls = self.learned_addresses();
+        urls.retain(|id, _| !self.removed.borrow().contains(id));
+        urls.into_values().collect()
+    }
+
+    /// Returns peer addresses, preferring learned ones over stored ones.
     pub fn addresses(&self, stored: &BTreeMap<u64, MemberInfo>) -> BTreeMap<u64, String> {
         let current = stored.iter().filter(|(_, info)| !info.removed);
         let mut urls: BTreeMap<u64, String> =
             current.filter_map(|(&id, info)| Some((id, info.peer_urls.first()?.clone()))).collect();
-        let reported = self.admitted.borrow().clone().into_iter().map(|(id, peer)| (id, peer.url));
-        urls.extend(reported.filter(|(id, _)| stored.get(id).is_none_or(|info| !info.removed)));
+        let learned = self.learned_addresses().into_iter();
+        urls.extend(learned.filter(|(id, _)| stored.get(id).is_none_or(|info| !info.removed)));
         urls
     }
 }

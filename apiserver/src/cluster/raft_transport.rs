@@ -2,7 +2,7 @@
 //! snapshot gets its own request. `dial` sends, `incoming` receives.
 //!
 //! Every request carries the sender's ID and URL, so a server that changed its address is found again even without
-//! quorum to store it.
+//! quorum to store it. `search` looks for a peer that cannot report its address, because this server has moved too.
 //!
 //! `admission` rejects a server that is removed, reverted, a copy, or of an earlier cluster generation, and says why.
 //!
@@ -12,6 +12,7 @@ mod admission;
 mod dial;
 pub(super) mod identity;
 mod incoming;
+pub mod search;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +26,7 @@ use tokio::{
     task::JoinSet,
 };
 
-pub use dial::{PeerConnection, call_peer, download_from_peer, probe};
+pub use dial::{PeerConnection, call_peer, download_from_peer, identify, probe};
 pub use identity::{PeerIdentity, Refusal};
 pub use incoming::{receive, receive_snapshot};
 
@@ -38,9 +39,11 @@ const MAX_QUEUED_MESSAGES: usize = 1024;
 pub async fn run(app: Arc<App>) {
     let mut membership = app.storage.store.raw().membership();
     let mut reported = app.cluster.peers.admitted.subscribe();
+    let mut found = app.cluster.peers.found.subscribe();
     loop {
         membership.mark_unchanged();
         reported.mark_unchanged();
+        found.mark_unchanged();
         // Watch from the next revision, so that no change is missed.
         let snapshot = app.storage.store.raw().snapshot();
         let from = snapshot.revision() + 1;
@@ -52,10 +55,15 @@ pub async fn run(app: Arc<App>) {
         drop(snapshot);
         let removed: BTreeSet<u64> = members.iter().filter(|(_, info)| info.removed).map(|(&id, _)| id).collect();
         app.cluster.peers.removed.send_if_modified(|current| std::mem::replace(current, removed.clone()) != removed);
-        sync_links(&app, &app.cluster.peers.addresses(&members), &members);
+        let addresses = app.cluster.peers.addresses(&members);
+        sync_links(&app, &addresses, &members);
+        if members.keys().any(|id| !removed.contains(id) && !addresses.contains_key(id)) {
+            app.cluster.peers.member_lost.notify_one();
+        }
         tokio::select! {
             _ = membership.changed() => {}
             _ = reported.changed() => {}
+            _ = found.changed() => {}
             event = watcher.next() => if let Err(store::WatchError::Closed) = event { return },
         }
     }

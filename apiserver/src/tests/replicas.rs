@@ -10,17 +10,18 @@ use super::{flowcontrol::wait_until, *};
 pub struct Stopped {
     pub dir: TempDir,
     pub address: SocketAddr,
+    pub join_urls: Vec<String>,
 }
 
 impl Stopped {
     pub fn new() -> Stopped {
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        Stopped { dir: tempfile::tempdir().unwrap(), address }
+        Stopped { dir: tempfile::tempdir().unwrap(), address: free_address(), join_urls: Vec::new() }
     }
 
     fn config(&self) -> Config {
         let name = Some(format!("server-{}", self.address.port()));
-        Config { name, bind: self.address, advertise_address: Some(self.address.ip()), ..config(&self.dir) }
+        let join = self.join_urls.clone();
+        Config { name, join, bind: self.address, advertise_address: Some(self.address.ip()), ..config(&self.dir) }
     }
 
     pub async fn start(self) -> Cluster {
@@ -50,5 +51,9 @@ pub async fn kill(cluster: Cluster) -> Stopped {
     let store = server.app.storage.store.raw().clone();
     drop(server);
     store.shutdown().await.unwrap();
-    Stopped { dir, address }
+    Stopped { dir, address, join_urls: Vec::new() }
+}
+
+pub fn free_address() -> SocketAddr {
+    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }

@@ -50,6 +50,8 @@ pub const HOOK_CONTAINER_ANNOTATION: &str = "backup.minik8s.io/hook-container";
 /// An annotation of the EndpointSlice `default/kubernetes`: all API servers as comma-separated `https://HOST:PORT`,
 /// including those that are not ready or use another port.
 pub const SERVERS_ANNOTATION: &str = "minik8s.io/servers";
+/// Beside it, for a node that reaches none of them: the URLs of the virtual IPs, and the servers' discovery IDs.
+pub const SERVER_HINTS_ANNOTATION: &str = "minik8s.io/server-hints";
 /// On the Namespace `kube-system`: nodes send pod traffic to public addresses through WireGuard, unless it is "false".
 pub const ENCRYPT_PUBLIC_TRAFFIC_ANNOTATION: &str = "minik8s.io/encrypt-public-traffic";
 /// The time of the change that triggered an endpoints update.

@@ -20,6 +20,8 @@ const REVISIONS_PER_MILLISECOND: Revision = 100;
 pub const COPY: &[u8] = b"/minik8s/copy";
 /// The key with the servers of the generation that this one replaces.
 const FORMER_SERVERS: &[u8] = b"/minik8s/former-servers";
+/// The key with their [discovery IDs](crate::MemberInfo::discovery_id).
+const FORMER_DISCOVERY_IDS: &[u8] = b"/minik8s/former-discovery-ids";
 
 /// What a restored store is to the cluster of its snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +36,12 @@ impl Snapshot {
     /// The member IDs, by URL, of the generation that this one replaces. A copy replaces none.
     pub fn former_servers(&self) -> BTreeMap<String, u64> {
         let record = self.get(FORMER_SERVERS).filter(|_| !self.is_copy());
+        record.and_then(|kv| serde_json::from_slice(&kv.value).ok()).unwrap_or_default()
+    }
+
+    /// The discovery IDs of the [former servers](Snapshot::former_servers).
+    pub fn former_discovery_ids(&self) -> Vec<String> {
+        let record = self.get(FORMER_DISCOVERY_IDS).filter(|_| !self.is_copy());
         record.and_then(|kv| serde_json::from_slice(&kv.value).ok()).unwrap_or_default()
     }
 
@@ -79,8 +87,11 @@ impl Counters {
 
 /// Leaves one member, so that earlier members are not mistaken for current ones.
 pub fn start(image: &mut StateImage, member_id: u64, counters: Counters, copy_since: Option<u64>) {
-    let members = super::view(image).members().into_iter().filter(|(_, member)| !member.removed);
-    let former = BTreeMap::from_iter(members.filter_map(|(id, member)| Some((member.peer_urls.first()?.clone(), id))));
+    let mut members = super::view(image).members();
+    members.retain(|_, member| !member.removed);
+    let former = members.iter().filter_map(|(id, member)| Some((member.peer_urls.first()?, *id)));
+    let former: BTreeMap<&String, u64> = former.collect();
+    let discovery_ids: Vec<&String> = members.values().filter_map(|member| member.discovery_id.as_ref()).collect();
     let is_stale = |key: &[u8]| key.starts_with(MEMBERS) || key.starts_with(ALARMS) || key == COPY;
     let keys: Vec<Bytes> = image.map.values().map(|kv| kv.key.clone()).filter(|key| is_stale(key)).collect();
     for key in &keys {
@@ -91,6 +102,9 @@ pub fn start(image: &mut StateImage, member_id: u64, counters: Counters, copy_si
     put(image, GENERATION, counters.generation.to_string().into());
     if !former.is_empty() {
         put(image, FORMER_SERVERS, serde_json::to_vec(&former).expect("the keys are strings").into());
+    }
+    if !discovery_ids.is_empty() {
+        put(image, FORMER_DISCOVERY_IDS, serde_json::to_vec(&discovery_ids).expect("they are strings").into());
     }
     if let Some(generation) = copy_since {
         put(image, COPY, generation.to_string().into());

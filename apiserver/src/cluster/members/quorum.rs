@@ -1,6 +1,6 @@
 //! Checks whether other servers can form a quorum.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -59,6 +59,10 @@ pub async fn check_removal(cluster: &ClusterState, id: u64) -> Result<(), Status
 
 /// Whether so many voters have another CA that this server cannot be part of a quorum.
 pub fn is_excluded_by_ca(cluster: &ClusterState) -> bool {
+    // The voters may have moved, and left their addresses to servers of another cluster.
+    if !cluster.peers.has_searched.load(Ordering::Relaxed) {
+        return false;
+    }
     let voters = cluster.store.raw().membership().borrow().voters.clone();
     let untrusted = cluster.peers.untrusted.lock();
     !voters.is_empty() && voters.iter().filter(|id| untrusted.contains(id)).count() * 2 >= voters.len()

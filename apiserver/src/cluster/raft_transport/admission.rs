@@ -89,7 +89,8 @@ pub async fn admit(cluster: &ClusterState, headers: &HeaderMap) -> Result<PeerId
     Ok(sender)
 }
 
-/// Rejects a copy of a running server. The server at the recorded address has precedence, then the last one admitted.
+/// Rejects a copy of a running server. The server at the recorded address has precedence, then the last one admitted,
+/// then one that a search has found.
 async fn check_not_running_elsewhere(
     cluster: &ClusterState,
     sender: &PeerIdentity,
@@ -102,7 +103,9 @@ async fn check_not_running_elsewhere(
     let has_moved = !record.peer_urls.contains(&sender.url);
     let previous_url = admitted.map(|admitted| admitted.url).filter(|_| has_moved);
     let unrecorded_url = previous_url.clone().filter(|url| !record.peer_urls.contains(url));
-    for url in record.peer_urls.iter().chain(&unrecorded_url) {
+    let found_url = cluster.peers.found.borrow().get(&sender.member).cloned();
+    let found_url = found_url.filter(|url| has_moved && *url != sender.url);
+    for url in record.peer_urls.iter().chain(&unrecorded_url).chain(&found_url) {
         if probe(cluster, sender.member, url).await.is_some_and(|running| sender.is_copy_of(&running)) {
             tracing::warn!(copy = sender.url, original = url, "refused a copy of a running server");
             return Err(Rejection::Refused(Refusal::Duplicate { url: url.clone() }));

@@ -30,7 +30,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::identity::{PROBE_HEADER, PeerIdentity, RECIPIENT_HEADER, Refusal};
+use super::identity::{PROBE_HEADER, PeerIdentity, ProbeAnswer, RECIPIENT_HEADER, Refusal};
 use crate::{
     app::App,
     cluster::{ClusterState, members::fencing, peers::removed_message},
@@ -154,15 +154,20 @@ where
 
 /// Returns the identity of the server at `url`, if it responds as member `id`.
 pub async fn probe(cluster: &ClusterState, id: u64, url: &str) -> Option<PeerIdentity> {
+    identify(cluster, url).await.map(|answer| answer.identity).filter(|identity| identity.member == id)
+}
+
+/// Probes whichever server of this cluster is at `url`. That changes nothing on either side.
+pub async fn identify(cluster: &ClusterState, url: &str) -> Option<ProbeAnswer> {
     let exchange = async {
-        let mut connection = connect(cluster, url).await?.to(id);
+        let mut connection = connect(cluster, url).await?;
         let mut request = connection.request(cluster, Method::POST, paths::RAFT, Full::new(Bytes::new()))?;
         request.headers_mut().insert(PROBE_HEADER, HeaderValue::from_static("true"));
         connection.sender.send_request(request).await.map_err(io::Error::other)
     };
     // Boxed, because it would otherwise enlarge the future of every API request.
     let response = timeout(PROBE_TIMEOUT, Box::pin(exchange)).await.ok()?.ok()?;
-    PeerIdentity::parse(response.headers()).ok().filter(|identity| identity.member == id)
+    ProbeAnswer::parse(response.headers())
 }
 
 /// Sends a unary request to a peer and returns the response body.
@@ -339,6 +344,7 @@ pub async fn run_message_sender(app: Arc<App>, id: u64, mut urls: watch::Receive
             last_connected = clock::instant();
         }
         app.cluster.peers.untrusted.lock().remove(&id);
+        app.cluster.peers.member_lost.notify_one();
         match result {
             Err(StreamEnd::Removed) => return app.storage.store.raw().leave(removed_message()),
             Err(StreamEnd::Superseded) if is_recorded_elsewhere(&app.cluster, id, &url) => {
@@ -373,7 +379,8 @@ pub async fn run_message_sender(app: Arc<App>, id: u64, mut urls: watch::Receive
                     member = format!("{id:016x}"),
                     url,
                     reason,
-                    "another server cannot be reached: if it runs, it needs the right --advertise-address and --bind"
+                    "another server cannot be reached: if it runs, it needs the right --advertise-address and --bind. \
+                     If both servers have new addresses, start one with --join and the other's URL"
                 );
             }
             // Log each error once, not on every retry.

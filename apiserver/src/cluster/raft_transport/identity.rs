@@ -5,6 +5,7 @@ use std::str::FromStr;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use kinds::status::Status;
 use serde::{Deserialize, Serialize};
+use utils::lan_discovery::DiscoveryId;
 
 use crate::cluster::{ClusterState, peers::MEMBER_HEADER};
 
@@ -16,6 +17,10 @@ const EPOCH_HEADER: HeaderName = HeaderName::from_static("minik8s-epoch");
 pub const RECIPIENT_HEADER: HeaderName = HeaderName::from_static("minik8s-to");
 /// Marks a request that only asks for the recipient's identity.
 pub const PROBE_HEADER: HeaderName = HeaderName::from_static("minik8s-probe");
+const DISCOVERY_ID_HEADER: HeaderName = HeaderName::from_static("minik8s-discovery-id");
+const PEERS_HEADER: HeaderName = HeaderName::from_static("minik8s-peers");
+/// More servers than a cluster should have.
+const MAX_PEER_URLS: usize = 16;
 
 /// What a server says about itself, in headers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,6 +92,45 @@ impl PeerIdentity {
     }
 }
 
+/// The response to a probe, in headers.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ProbeAnswer {
+    pub identity: PeerIdentity,
+    pub discovery_id: Option<DiscoveryId>,
+    /// The addresses that the server has learned for its peers, which needs no leader.
+    pub peer_urls: Vec<String>,
+}
+
+impl ProbeAnswer {
+    pub fn local(cluster: &ClusterState) -> ProbeAnswer {
+        ProbeAnswer {
+            identity: PeerIdentity::local(cluster),
+            discovery_id: cluster.discovery_id(),
+            peer_urls: cluster.peers.addresses_to_pass_on(),
+        }
+    }
+
+    pub fn parse(headers: &HeaderMap) -> Option<ProbeAnswer> {
+        let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        Some(ProbeAnswer {
+            identity: PeerIdentity::parse(headers).ok()?,
+            discovery_id: DiscoveryId::parse(text(DISCOVERY_ID_HEADER)),
+            peer_urls: text(PEERS_HEADER).split_whitespace().take(MAX_PEER_URLS).map(str::to_owned).collect(),
+        })
+    }
+
+    pub fn to_headers(&self) -> HeaderMap {
+        let mut headers = self.identity.to_headers();
+        let discovery_id = self.discovery_id.map(|id| id.to_string()).unwrap_or_default();
+        for (name, text) in [(DISCOVERY_ID_HEADER, discovery_id), (PEERS_HEADER, self.peer_urls.join(" "))] {
+            if let Ok(value) = HeaderValue::from_str(&text) {
+                headers.insert(name, value);
+            }
+        }
+        headers
+    }
+}
+
 /// Why a server is not the member that it claims to be. It is the body of a 409.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "refusal", rename_all = "camelCase")]
@@ -111,6 +155,18 @@ mod tests {
         for identity in [original(), PeerIdentity { generation: None, ..original() }] {
             assert_eq!(PeerIdentity::parse(&identity.to_headers()).ok(), Some(identity));
         }
+    }
+
+    #[test]
+    fn probe_answer_needs_only_an_identity() {
+        let plain = ProbeAnswer { identity: original(), discovery_id: None, peer_urls: Vec::new() };
+        assert_eq!(ProbeAnswer::parse(&original().to_headers()), Some(plain));
+        let full = ProbeAnswer {
+            identity: original(),
+            discovery_id: Some(DiscoveryId { machine: 7, generation: 3, port: 6443 }),
+            peer_urls: vec!["https://10.0.0.2:6443".to_owned(), "https://[fd00::3]:6443".to_owned()],
+        };
+        assert_eq!(ProbeAnswer::parse(&full.to_headers()).as_ref(), Some(&full));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use tokio::{sync::mpsc, time::timeout};
 
 use super::{
     admission::admit,
-    identity::{PROBE_HEADER, PeerIdentity},
+    identity::{PROBE_HEADER, ProbeAnswer},
 };
 use crate::{
     cluster::{ClusterState, peers::removed_message},
@@ -39,7 +39,7 @@ pub async fn receive(
     let (head, mut body) = request.into_parts();
     if head.headers.contains_key(PROBE_HEADER) {
         let mut response = response::text("");
-        response.headers_mut().extend(PeerIdentity::local(cluster).to_headers());
+        response.headers_mut().extend(ProbeAnswer::local(cluster).to_headers());
         return Ok(response);
     }
     let sender = match admit(cluster, &head.headers).await {
