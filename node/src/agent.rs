@@ -56,7 +56,7 @@ use crate::{
         lease, node_id, node_ip,
         node_status::{self, NodeProperties, RegistrationState},
         program_ports::{self, ProgramPorts},
-        server_list, source_address,
+        server_list, server_search, source_address,
     },
     server, uninstall,
     volumes::{
@@ -231,8 +231,10 @@ impl Agent {
         let (dir, configured) = (self.paths.agent_dir(), self.config.servers());
         let servers = || server_list::merged(&configured, &server_list::load(&dir).unwrap_or_default());
         let fallback = source_address::Fallback::of(&self.config);
-        let find_node_ip =
-            async || source_address::for_servers(&servers(), fallback, Family::of(self.node_ip)).await.ok();
+        let find_node_ip = async || {
+            let servers = server_search::for_node_ip(&self.config, &servers()).await;
+            source_address::for_servers(&servers, fallback, Family::of(self.node_ip)).await.ok()
+        };
         // Watches the secondary IP. Never completes in a single-stack cluster.
         let secondary = async {
             match self.secondary_ip {
@@ -388,7 +390,10 @@ fn primary_family(cluster: &NodeNetwork) -> Option<Family> {
 async fn listen(config: &Config, servers: &[String], preferred: Family) -> Result<(IpAddr, TcpListener), Error> {
     let node_ip = match config.node_ips.map(|ips| ips.first()).or_else(|| source_address::previous(config)) {
         Some(ip) => ip,
-        None => source_address::for_servers(servers, source_address::Fallback::of(config), preferred).await?,
+        None => {
+            let servers = server_search::for_node_ip(config, servers).await;
+            source_address::for_servers(&servers, source_address::Fallback::of(config), preferred).await?
+        }
     };
     let address = SocketAddr::new(node_ip, config.port);
     let listener = server::bind(address).await.map_err(|source| Error::Listen { address, source })?;
@@ -705,6 +710,8 @@ impl Components {
             Arc::new(stats_loop),
             VolumeStatsLoop::run,
         ));
+        let saved_registries = paths.agent_dir().join("last-known-registries");
+        tasks.spawn(self.runtime.images().follow_cluster_registries(client.clone(), saved_registries));
         tasks.spawn(self.runtime.images().clone().watch_archives(paths.archives()).boxed());
         tasks.spawn(self.runtime.images().clone().import_restored(paths.restored_archives()).boxed());
         let post_hooks = crate::volumes::backup::pending_hooks::resume(Arc::clone(&kubelet_state.local_volumes));

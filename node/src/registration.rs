@@ -12,5 +12,6 @@ pub(crate) mod node_ip;
 pub mod node_status;
 pub(crate) mod program_ports;
 pub mod server_list;
+pub(crate) mod server_search;
 pub mod source_address;
 pub mod trust;

@@ -60,6 +60,8 @@ struct Inner {
 struct State {
     /// Unique URLs of the form `https://host:port`.
     known: Vec<Arc<str>>,
+    /// Addresses that a search probes too, until the list of servers is replaced.
+    candidates: Vec<Arc<str>>,
     /// The selected server. During a search, the previous one.
     current: Option<Arc<str>>,
     /// The server to select first, if it is ready.
@@ -95,11 +97,27 @@ impl ApiServers {
             removed = state.current.clone().filter(|current| !known.contains(current));
             let changed = state.known != known;
             state.known = known;
+            state.candidates.clear();
             changed
         });
         if let Some(server) = removed {
             self.suspect(&server, "it is no longer a member of the cluster".to_owned());
         }
+    }
+
+    /// Replaces the addresses that are probed besides the server list. TLS verifies them like any server.
+    pub fn set_candidates(&self, candidates: &[String]) {
+        self.0.state.send_modify(|state| state.candidates = normalize(candidates));
+    }
+
+    /// Whether a search has found no ready server, and goes on.
+    pub fn is_lost(&self) -> bool {
+        !self.0.state.borrow().last_error.is_empty()
+    }
+
+    pub async fn wait_until_lost(&self) {
+        // `self` owns the sender, so the wait cannot fail.
+        drop(self.0.state.subscribe().wait_for(|state| !state.last_error.is_empty()).await);
     }
 
     pub fn known_servers(&self) -> Vec<String> {
@@ -197,7 +215,10 @@ async fn search(inner: Weak<Inner>, mut suspect: Option<Suspect>) {
             let state = inner.state.borrow();
             let first_choice = state.current.clone().or_else(|| state.preferred.clone());
             let client = inner.connections.read().shared.clone();
-            (state.known.clone(), first_choice.filter(|f| state.known.contains(f)), client)
+            let mut known = state.known.clone();
+            known.extend(state.candidates.iter().filter(|url| !state.known.contains(url)).cloned());
+            let first_choice = first_choice.filter(|f| known.contains(f));
+            (known, first_choice, client)
         }) else {
             return;
         };

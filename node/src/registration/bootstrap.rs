@@ -34,7 +34,11 @@ use self::{
     identity::{Lifetime, first_der, lifetime},
     transport::post_verified,
 };
-use crate::{Config, Error, registration::server_list, state_files};
+use crate::{
+    Config, Error,
+    registration::{server_list, server_search},
+    state_files,
+};
 
 /// Backoff bounds for retrying the servers.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
@@ -256,9 +260,10 @@ async fn join(
     let JoinRequest { key, body } = join_request(join_params.node_name, join_params.node_ip, secret)?;
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     let mut logged = String::new();
+    let mut servers = join_params.servers.to_vec();
     loop {
         let (mut errors, mut wrong_cluster_count) = (Vec::new(), 0);
-        for server in join_params.servers {
+        for server in &servers {
             match request_certificate(server.trim_end_matches('/'), token, current_identity, &body).await {
                 Ok(response) => return Ok(split_response(response, &key)),
                 Err(JoinFailure::Fatal(error)) => return Err(error),
@@ -276,9 +281,12 @@ async fn join(
         }
         let all_wrong_cluster = wrong_cluster_count == errors.len();
         let errors = errors.join("; ");
-        if all_wrong_cluster {
+        let is_member = current_identity.is_some_and(|identity| token.matches_ca(&identity.ca));
+        let candidates = if is_member { server_search::candidates(&join_params.dir).await } else { Vec::new() };
+        if all_wrong_cluster && candidates.iter().all(|candidate| servers.contains(candidate)) {
             return Err(Error::Refused(errors));
         }
+        servers = server_list::merged(&candidates, join_params.servers);
         // Log only when the errors change.
         if errors != logged {
             tracing::warn!("failed to join the cluster, retrying: {errors}");

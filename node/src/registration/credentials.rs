@@ -18,7 +18,7 @@ use crate::{
     registration::{
         bootstrap,
         cert_rotation::{Rejoin, Renewal},
-        server_list,
+        server_list, server_search,
     },
 };
 
@@ -83,6 +83,9 @@ impl JoinedNode {
     /// Spawns certificate rotation, and server discovery from `slices`.
     pub fn spawn_loops(self, slices: Arc<Cache<EndpointSlice>>, tasks: &mut JoinSet<()>) {
         let JoinedNode { renewal, servers, configured, stored, own_server } = self;
+        if own_server.is_none() {
+            tasks.spawn(server_search::run(servers.clone(), renewal.dir.clone()).boxed());
+        }
         let discovery =
             server_list::ServerDiscovery { slices, servers, configured, stored, own_server, dir: renewal.dir.clone() };
         tasks.spawn(renewal.run().boxed());

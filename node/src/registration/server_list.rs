@@ -11,7 +11,7 @@ use client::{ApiServers, Cache, Key};
 use sha2::{Digest, Sha256};
 use shared::views::endpoint_slice::EndpointSlice;
 
-use crate::{Error, state_files};
+use crate::{Error, registration::server_search, state_files};
 
 const FILE: &str = "servers.json";
 /// A longer list is treated as invalid.
@@ -83,8 +83,19 @@ pub async fn run(discovery: ServerDiscovery) {
     let ServerDiscovery { slices, servers, configured, mut stored, own_server, dir } = discovery;
     let key = Key::new("default", "kubernetes");
     let mut changes = slices.subscribe();
+    let mut stored_hints = server_search::load_hints(&dir);
     slices.synced().await;
     loop {
+        // A server's own node needs none.
+        if let Some(slice) = slices.get("default", "kubernetes").filter(|_| own_server.is_none()) {
+            let hints = slice.server_hints.as_deref().unwrap_or_default();
+            if hints != stored_hints {
+                match server_search::save_hints(&dir, hints) {
+                    Ok(()) => hints.clone_into(&mut stored_hints),
+                    Err(error) => tracing::warn!(%error, "failed to save the hints for finding the servers"),
+                }
+            }
+        }
         if let Some(latest) = slices.get("default", "kubernetes").as_deref().and_then(servers_in_slice)
             && latest != stored
             && is_of_own_cluster(&latest, own_server)

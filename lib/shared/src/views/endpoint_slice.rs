@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, iter, net::IpAddr, sync::Arc};
 
 use api::{
     net::ip_family::Family,
-    well_known::{LAST_CHANGE_ANNOTATION, SERVERS_ANNOTATION, SERVICE_NAME_LABEL},
+    well_known::{LAST_CHANGE_ANNOTATION, SERVER_HINTS_ANNOTATION, SERVERS_ANNOTATION, SERVICE_NAME_LABEL},
 };
 use client::{
     Cached, IdentityRef,
@@ -59,6 +59,8 @@ pub struct EndpointSlice {
     pub last_change_time: Option<Timestamp>,
     /// On the `kubernetes` Service's slice: the comma-separated URLs of the API servers.
     pub servers: Option<Box<str>>,
+    /// On the same slice: the value of [`SERVER_HINTS_ANNOTATION`].
+    pub server_hints: Option<Box<str>>,
 }
 
 /// Identifies a peer of a NetworkPolicy.
@@ -144,6 +146,7 @@ impl From<full::EndpointSlice> for EndpointSlice {
             ports: full.ports.iter().flatten().filter_map(port).collect(),
             last_change_time: object::annotation(&full, LAST_CHANGE_ANNOTATION).and_then(|time| time.parse().ok()),
             servers: object::annotation(&full, SERVERS_ANNOTATION).map(Box::from),
+            server_hints: object::annotation(&full, SERVER_HINTS_ANNOTATION).map(Box::from),
             endpoints: full.endpoints.iter().flatten().filter(|_| family.is_some()).filter_map(Endpoint::of).collect(),
         }
     }

@@ -225,6 +225,31 @@ async fn fails_over_from_unusable_servers() {
     drop(cache);
 }
 
+#[tokio::test]
+async fn lost_client_finds_a_server_at_a_stored_hint() {
+    utils::tls::install_provider();
+    let ca = issuer();
+    let (old, moved) = (Server::start(&ca).await, Server::start(&ca).await);
+    old.link.send_replace(Link::Cut);
+    let (certificate, key) = leaf(&ca);
+    let HttpsClient { client, servers, .. } = Client::https(&HttpsConfig {
+        servers: vec![old.url.clone()],
+        preferred: None,
+        ca: ca.pem().into_bytes(),
+        identity: format!("{certificate}{key}").into_bytes(),
+    })
+    .expect("a client");
+    let dir = tempfile::tempdir().expect("a directory");
+    server_search::save_hints(dir.path(), &moved.url).expect("saved");
+    let _cache = client.cache::<Node>();
+    tokio::select! {
+        () = server_search::run(servers.clone(), dir.path().to_owned()) => panic!("the search has ended"),
+        () = moved.wait_for_watch(0, 3 * SILENT_TIMEOUT) => {}
+    }
+    assert!(!servers.is_lost());
+    assert_eq!(servers.known_servers(), std::slice::from_ref(&old.url), "a hint is not a server of the list");
+}
+
 fn list(servers: &[&str]) -> Vec<String> {
     servers.iter().map(|server| (*server).to_owned()).collect()
 }
