@@ -185,11 +185,13 @@ async fn serve(flags: flags::Server, startup_events: Vec<EventNote>, updater: &A
 }
 
 fn read_secrets(flags: &flags::Server) -> Result<(Option<String>, SharedSecrets)> {
+    let token = read_token(flags)?;
+    let is_joining = !flags.join.is_empty() && !join::keeps_agent_token(&flags.data.data_dir, token.as_deref());
     let tokens = TokenFlags {
-        token: read_token(flags)?,
+        token,
         agent_token: flags.agent_token.read()?,
         cluster_init: flags.cluster_init,
-        is_joining: !flags.join.is_empty(),
+        is_joining,
     };
     let weak_flags = tokens.weak_flags();
     // If the file is unreadable, the API server fails to start and reports why.

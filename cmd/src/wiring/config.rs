@@ -112,10 +112,10 @@ impl Config {
     }
 
     /// With `--join`, moves the token out of `settings` and parses it. It is then the server token, and must not become
-    /// the agents' join token. Returns `None` without `--join`.
+    /// the agents' join token. Returns `None` without `--join`, and for a member that keeps its agent token.
     pub fn take_server_token(&self, settings: &mut apiserver::Config) -> Result<Option<Credential>> {
-        if self.join.is_empty() {
-            return Ok(None);
+        if self.join.is_empty() || join::keeps_agent_token(&self.data_dir, settings.token.as_deref()) {
+            return join::validate_urls(&self.join).map(|()| None);
         }
         let token = settings.token.take().context("--join requires the cluster's server token in --token")?;
         join::check(&self.join, &token, &self.data_dir).map(Some)

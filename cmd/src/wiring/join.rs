@@ -14,6 +14,7 @@ use api::{
     components::{Component, Disabled},
 };
 use apiserver::save_join_response;
+use machine::data_dir::store_dir;
 use node::registration::bootstrap::{JoinFailure, Token, ca_hash, post_with_token};
 use utils::AtomicFile;
 
@@ -78,6 +79,20 @@ pub fn validate_urls(servers: &[String]) -> Result<()> {
         ensure!(!is_invalid, "--join {server:?}: expected https://HOST:6443");
     }
     Ok(())
+}
+
+/// Whether a member's `--token` is the agent token that it has set, as on a first server that is later given `--join`.
+/// That flag then only names the other servers, and the token must not start to admit servers.
+pub fn keeps_agent_token(data_dir: &Path, token: Option<&str>) -> bool {
+    let stored = fs::read_to_string(data_dir.join("token")).unwrap_or_default();
+    token.is_some_and(|token| !secret_of(token).is_empty() && secret_of(token) == secret_of(&stored))
+        && store::store_exists(&store_dir(data_dir))
+}
+
+/// Returns the secret of a whole token, or else the text itself.
+fn secret_of(token: &str) -> &str {
+    let token = token.trim();
+    token.strip_prefix("m8s1.").and_then(|rest| rest.split_once('.')).map_or(token, |(_, secret)| secret)
 }
 
 /// Parses the token. Rejects invalid URLs, and a data directory of another cluster.
@@ -161,6 +176,22 @@ mod tests {
     fn disable_flags_imply_no_node() {
         assert_eq!(flags_without_node(Disabled::parse("dns")), " --disable-dns");
         assert_eq!(flags_without_node(Disabled::parse("kube-proxy")), " --disable-kube-proxy --disable-agent");
+    }
+
+    #[test]
+    fn only_a_member_keeps_its_agent_token() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("token"), "m8s1.ab.of.agents\n").unwrap();
+        assert!(!keeps_agent_token(dir.path(), Some("of.agents")));
+        store::prepare_join(&store_dir(dir.path()), 7).unwrap();
+        for (token, expected) in [
+            (Some("of.agents"), true),
+            (Some("m8s1.cd.of.agents"), true),
+            (Some("m8s1.ab.other"), false),
+            (None, false),
+        ] {
+            assert_eq!(keeps_agent_token(dir.path(), token), expected, "{token:?}");
+        }
     }
 
     #[test]

@@ -10,14 +10,13 @@ use node::ingress_proxy::AddressSelector;
 use super::{ConfigFile, DataDir, Node, TokenFile};
 
 #[derive(Args, Debug)]
-#[command(group = clap::ArgGroup::new("some_token").multiple(true))]
 pub struct Agent {
     /// Comma-separated URLs of the servers to join (`https://HOST:6443`).
     #[arg(long, env = "MINIK8S_JOIN", value_name = "URL", value_delimiter = ',')]
     pub join: Vec<String>,
     /// Join token, as printed by the server or by `minik8s token`, or the secret that the server was given with
     /// --token or --agent-token.
-    #[arg(long, env = "MINIK8S_TOKEN", value_name = "TOKEN", group = "some_token", hide_env_values = true)]
+    #[arg(long, env = "MINIK8S_TOKEN", value_name = "TOKEN", hide_env_values = true)]
     pub token: Option<String>,
     #[command(flatten)]
     pub token_file: TokenFile,

@@ -21,7 +21,7 @@ use super::{
 pub struct TokenFile {
     /// Read the token from the first line of this file. Safer than --token, which other users can see in the process
     /// list.
-    #[arg(long, env = "MINIK8S_TOKEN_FILE", value_name = "FILE", group = "some_token")]
+    #[arg(long, env = "MINIK8S_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
 }
 
@@ -75,7 +75,6 @@ pub struct WriteKubeconfig {
 
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
-#[command(group = clap::ArgGroup::new("some_token").multiple(true))]
 pub struct Server {
     #[command(subcommand)]
     pub action: Option<ServerAction>,
@@ -93,14 +92,14 @@ pub struct Server {
     #[arg(long, env = "MINIK8S_API_VIP", value_name = "IP")]
     pub api_vip: Option<netdata::Dual<IpAddr>>,
     /// Join an existing cluster as an additional server, through these comma-separated server URLs
-    /// (`https://HOST:6443`). Ignored after the server has joined.
-    #[arg(long, env = "MINIK8S_JOIN", value_name = "URL", value_delimiter = ',', requires = "some_token")]
+    /// (`https://HOST:6443`). A server that has joined needs no token, and looks for the others there.
+    #[arg(long, env = "MINIK8S_JOIN", value_name = "URL", value_delimiter = ',')]
     pub join: Vec<String>,
     /// With --join or --cluster-init: a shared secret that joins servers and agents. --join also takes the token from
     /// the file server-token in an existing server's data directory. Otherwise: sets the permanent agent token
     /// in <data-dir>/token. Give a full token (m8s1.CA-HASH.SECRET) or only the secret, which agents can join with. The
     /// 24-hour tokens are derived from it, and `token rotate` is disabled.
-    #[arg(long, env = "MINIK8S_TOKEN", value_name = "TOKEN", group = "some_token", hide_env_values = true)]
+    #[arg(long, env = "MINIK8S_TOKEN", value_name = "TOKEN", hide_env_values = true)]
     pub token: Option<String>,
     #[command(flatten)]
     pub token_file: TokenFile,

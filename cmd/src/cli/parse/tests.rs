@@ -57,7 +57,7 @@ fn reads_token_from_file() {
         panic!("a server is expected")
     };
     assert!(flags.token_file.read_or(None).is_err_and(|e| e.to_string().contains(path)), "an empty file");
-    assert!(parsed(&["server", "--join", "https://h:1"]).is_err(), "--join requires a token");
+    assert!(parsed(&["server", "--join", "https://h:1"]).is_ok(), "a member needs no token");
 }
 
 #[test]

@@ -214,6 +214,14 @@ fn validate(command: Command) -> Result<Daemon> {
     let (data_dir, node, servers) = match command {
         Command::Server(server) => {
             join::validate_urls(&server.join)?;
+            let has_token = server.token.is_some() || server.token_file.token_file.is_some();
+            // A dry run may lack the permission to look.
+            let stored_token = Path::new("/").join(&server.data.data_dir).join("server-token").try_exists();
+            ensure!(
+                server.join.is_empty() || has_token || stored_token.unwrap_or(true),
+                "a new server needs --token with --join: it is in the file server-token of another server's data \
+                 directory"
+            );
             server.schedules.resolve(&server)?;
             (server.data.data_dir.clone(), server.node().map_err(anyhow::Error::msg)?, Vec::new())
         }

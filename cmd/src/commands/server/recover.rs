@@ -7,7 +7,7 @@ use machine::data_dir::store_dir;
 use operations::snapshot::{
     restore::{
         announce_loss, lock_store,
-        probe::{Probe, RunningServer},
+        probe::{Probe, RunningServer, member_urls},
     },
     store_version,
 };
@@ -47,7 +47,7 @@ async fn recover(data_dir: &Path, force: bool) -> Result<()> {
         "the server in {} never received the cluster's data: recover another server, or restore a snapshot",
         data_dir.display()
     );
-    let urls = store.peers().into_iter().flat_map(|peer| peer.peer_urls).collect();
+    let urls = member_urls(&store.peers()).await;
     if let Some(RunningServer { url, has_leader: true }) = Probe::new(data_dir).find(&urls).await {
         bail!(
             "refusing to recover: the server at {url} has a leader, so the cluster still has quorum and would lose \
@@ -73,9 +73,9 @@ async fn recover(data_dir: &Path, force: bool) -> Result<()> {
         outln!("removed member: {} at {}", member.name, member.peer_urls.join(", "));
     }
     if !recovered.removed_members.is_empty() {
-        outln!(
-            "writes that were not replicated to this server are lost; the removed servers rejoin it when they start"
-        );
+        outln!("writes that were not replicated to this server are lost");
+        outln!("the removed servers rejoin it when they start, unless this machine has a new address");
+        outln!("if it has, run this on them and on each agent:  minik8s install --join https://NEW-ADDRESS:6443");
     }
     outln!("backup of the old store: {}", recovered.previous_dir.display());
     let server = if node::uninstall::run_dir(data_dir)?.is_some() { SERVER_WITH_NODE } else { "minik8s server" };

@@ -8,7 +8,7 @@ use node::registration::source_address;
 use tokio::time::sleep;
 use utils::host_address::is_assigned;
 
-use crate::wiring::config::Config;
+use crate::wiring::config::{Config, DefaultAddress};
 
 /// Longer than a network manager takes to restart, or to replace a lease.
 const OFFLINE_DELAY: Duration = Duration::from_secs(10);
@@ -20,6 +20,8 @@ const START_GRACE: Duration = Duration::from_secs(30);
 pub struct Uplink {
     family: Family,
     state: State,
+    /// The address that the server advertises, unless a flag names it.
+    detected: Option<IpAddr>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,7 +48,13 @@ impl Uplink {
             Some(ip) if is_detected && !has_default_route => State::Provisional(ip),
             Some(_) => State::Settled,
         };
-        Uplink { family, state }
+        let detected = match config.default_address {
+            _ if config.advertise_address.is_some() || state == State::Bound => None,
+            DefaultAddress::Node(_) => None,
+            DefaultAddress::Previous(ip) => Some(ip),
+            DefaultAddress::Detect => Some(outgoing_address(family).unwrap_or(family.loopback())),
+        };
+        Uplink { family, state, detected }
     }
 
     /// Sets aside a `--node-ip` that is missing because the machine has no network.
@@ -70,8 +78,14 @@ impl Uplink {
 
     /// Waits until a start has taken too long with an outdated address, at which peers may never reach the server.
     pub async fn start_stalled(self) -> anyhow::Error {
-        let State::Provisional(from) = self.state else { return pending().await };
-        let to = self.improved().await;
+        let (from, to) = match (self.state, self.detected) {
+            (State::Provisional(from), _) => (from, self.improved().await),
+            // After a power cut, the DHCP server may start later than this machine.
+            (_, Some(from)) => {
+                (from, monitor::wait_for_address_change(from, async || outgoing_address(Family::of(from))).await)
+            }
+            (_, None) => return pending().await,
+        };
         sleep(START_GRACE).await;
         anyhow::anyhow!(
             "this machine's IP address changed from {from} to {to} during the start: start the server again"

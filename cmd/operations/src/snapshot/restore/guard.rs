@@ -28,7 +28,7 @@ pub async fn check_cluster_is_down(
     mode: RestoreMode,
     reporter: &Reporter,
 ) -> Result<Lineage> {
-    let mut urls: BTreeSet<String> = members.iter().flat_map(|member| member.peer_urls.clone()).collect();
+    let mut urls = probe::member_urls(members).await;
     let callers = join_all(urls.iter().map(|url| probe::callers(url))).await;
     urls.extend(callers.into_iter().flatten());
     let Some(RunningServer { url, has_leader }) = probe.find(&urls).await else { return Ok(Lineage::Successor) };

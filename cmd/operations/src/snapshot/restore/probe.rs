@@ -6,10 +6,12 @@ use admin_client::{AdminClient, KubeContext};
 use api::cluster_api::{ClusterStatus, paths};
 use futures_util::future::join_all;
 use reqwest::Method;
+use store::MemberInfo;
 use tokio::{
     net::TcpListener,
     time::{Instant, sleep, timeout},
 };
+use utils::lan_discovery::{self, DiscoveryId};
 
 use super::keys::CA;
 
@@ -86,6 +88,14 @@ impl Probe {
     fn add(&mut self, context: KubeContext) {
         self.clients.extend(AdminClient::new(context).ok());
     }
+}
+
+/// Returns the stored URLs of the members, and those at which they answer on the LAN if they have moved.
+pub async fn member_urls(members: &[MemberInfo]) -> BTreeSet<String> {
+    let ids = Vec::from_iter(members.iter().filter_map(|member| DiscoveryId::parse(member.discovery_id.as_deref()?)));
+    let mut urls = BTreeSet::from_iter(lan_discovery::locate(&ids).await);
+    urls.extend(members.iter().flat_map(|member| member.peer_urls.clone()));
+    urls
 }
 
 /// Listens at a member's URL, if it is on this machine, and returns the likely URLs of those who connect. This finds
