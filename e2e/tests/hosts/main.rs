@@ -1,6 +1,7 @@
 //! End-to-end tests of clusters that span several simulated hosts, driven by stock clients.
 
 mod access_guards;
+mod address_changes;
 mod address_pool;
 mod bad_input;
 mod block_devices;
