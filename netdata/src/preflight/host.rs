@@ -66,7 +66,8 @@ fn advice(chain: &FilterChain) -> Option<String> {
             "the last rule of this firewall blocks everything: accept traffic from and to the pod CIDR before it"
         }
         (Some("ufw"), BlocksBy::Policy) => {
-            "ufw must allow 6443/tcp on a server, even for its own pods, and 10250/tcp and 8472/udp between machines"
+            "ufw must allow 6443/tcp on a server, even for its own pods, and 10250/tcp, 6443/udp and 8472/udp between \
+             machines"
         }
         (_, BlocksBy::Policy) => return None,
     };
