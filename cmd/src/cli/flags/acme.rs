@@ -9,7 +9,7 @@ use controllers::acme::{Config, DnsConfig, LETS_ENCRYPT};
 #[derive(Args, Clone, Debug, Default)]
 pub struct Acme {
     /// Get certificates for Ingresses and Gateways annotated with minik8s.io/acme=true, under this contact address.
-    /// Setting it accepts the CA's terms of service. Use the same ACME flags on all servers.
+    /// Setting it accepts the CA's terms of service.
     #[arg(long, env = "MINIK8S_ACME_EMAIL", value_name = "EMAIL", value_parser = email)]
     acme_email: Option<String>,
     /// Directory URL of the ACME server. The default is Let's Encrypt.

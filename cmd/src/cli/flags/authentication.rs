@@ -16,14 +16,14 @@ pub struct Authentication {
     #[arg(num_args = 0..=1, default_value_t = true, default_missing_value = "true", value_parser = boolean)]
     anonymous_auth: bool,
     /// Issuer of service account tokens. If repeated, the first issues new tokens and all are accepted. The default,
-    /// `https://kubernetes.default.svc.cluster.local`, is always accepted. Use the same value on all servers.
+    /// `https://kubernetes.default.svc.cluster.local`, is always accepted.
     #[arg(long, env = "MINIK8S_SERVICE_ACCOUNT_ISSUER", value_name = "URL", value_parser = issuer)]
     service_account_issuer: Vec<String>,
     /// URL of the signing keys in /.well-known/openid-configuration. Defaults to /openid/v1/jwks at this server.
     #[arg(long, env = "MINIK8S_SERVICE_ACCOUNT_JWKS_URI", value_name = "URL", value_parser = https_url)]
     service_account_jwks_uri: Option<String>,
     /// Audiences of the service account tokens that the API server accepts, besides the default issuer. Defaults to
-    /// the issuers. Use the same value on all servers.
+    /// the issuers.
     #[arg(long, env = "MINIK8S_API_AUDIENCES", value_name = "AUDIENCE", value_delimiter = ',')]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     api_audiences: Vec<String>,

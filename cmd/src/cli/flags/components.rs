@@ -6,19 +6,19 @@ use controllers::{ControllerId, Selection};
 
 #[derive(Args, Clone, Debug)]
 pub struct Components {
-    /// Turn off the Service proxy on all nodes, for a replacement such as Cilium. Use the same value on all servers.
+    /// Turn off the Service proxy on all nodes, for a replacement such as Cilium.
     #[arg(long, env = "MINIK8S_DISABLE_KUBE_PROXY")]
     pub disable_kube_proxy: bool,
-    /// Turn off the enforcement of NetworkPolicies on all nodes. Use the same value on all servers.
+    /// Turn off the enforcement of NetworkPolicies on all nodes.
     #[arg(long, env = "MINIK8S_DISABLE_NETWORK_POLICY")]
     pub disable_network_policy: bool,
-    /// Turn off cluster DNS on all nodes. Pods still query --cluster-dns. Use the same value on all servers.
+    /// Turn off cluster DNS on all nodes. Pods still query --cluster-dns.
     #[arg(long, env = "MINIK8S_DISABLE_DNS")]
     pub disable_dns: bool,
-    /// Turn off local storage: delete the StorageClass `local`. Volumes stay. Use the same value on all servers.
+    /// Turn off local storage: delete the StorageClass `local`. Volumes stay.
     #[arg(long, env = "MINIK8S_DISABLE_LOCAL_STORAGE")]
     pub disable_local_storage: bool,
-    /// Turn off the built-in metrics.k8s.io API. Use the same value on all servers.
+    /// Turn off the built-in metrics.k8s.io API.
     #[arg(long, env = "MINIK8S_DISABLE_METRICS_API")]
     pub disable_metrics_api: bool,
 }

@@ -15,16 +15,15 @@ const MAX_NODE_MONITOR_GRACE: Duration = Duration::from_secs(365 * 24 * 3600);
 #[derive(Args, Clone, Debug)]
 pub struct Controllers {
     /// Controllers to run, by kube-controller-manager's names: `NAME` enables one, `-NAME` disables one, and `*`
-    /// enables the rest. An empty value disables all. Use the same value on all servers.
+    /// enables the rest. An empty value disables all.
     #[arg(long, env = "MINIK8S_CONTROLLERS", default_value = ALL, value_name = "NAME", value_delimiter = ',')]
     #[arg(allow_hyphen_values = true, value_parser = controller_item)]
     pub controllers: Vec<String>,
-    /// Image that runs Helm for HelmChart objects. It needs Helm 3 or 4 on its PATH. Use the same value on all servers.
+    /// Image that runs Helm for HelmChart objects. It needs Helm 3 or 4 on its PATH.
     #[arg(long, env = "MINIK8S_HELM_JOB_IMAGE", default_value = DEFAULT_HELM_JOB_IMAGE, value_name = "IMAGE")]
     #[arg(value_parser = image_name)]
     pub helm_job_image: String,
-    /// How long a node may miss heartbeats before it is marked unreachable. At least 20s. Use the same value on all
-    /// servers.
+    /// How long a node may miss heartbeats before it is marked unreachable. At least 20s.
     #[arg(long, env = "MINIK8S_NODE_MONITOR_GRACE_PERIOD", default_value = "40s", value_name = "DURATION")]
     #[arg(value_parser = grace_period)]
     pub node_monitor_grace_period: Duration,

@@ -13,7 +13,6 @@ const SIZES: RangeInclusive<usize> = 1 << 20..=256 << 20;
 #[derive(Args, Clone, Debug)]
 pub struct ServerHistory {
     /// Disk space for the history of changes and events, from 1Mi to 256Mi. 0 turns it off, and removes what was kept.
-    /// Use the same value on all servers.
     #[arg(long, env = "MINIK8S_HISTORY_MAX_SIZE", default_value = "16Mi", value_name = "SIZE", value_parser = max_size)]
     pub history_max_size: usize,
     /// How long to keep the history of changes and events.

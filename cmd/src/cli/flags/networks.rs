@@ -44,8 +44,7 @@ pub struct Networks {
     #[arg(long, env = "MINIK8S_SERVICE_NODE_PORT_RANGE", default_value_t, value_name = "FIRST-LAST")]
     pub service_node_port_range: NodePortRange,
     /// Unused addresses on the nodes' subnet for LoadBalancer Services, which otherwise use the node IPs. Accepts
-    /// ranges, CIDRs and single addresses, such as 192.168.1.240-192.168.1.250,fd77::100/120. Use the same value on all
-    /// servers.
+    /// ranges, CIDRs and single addresses, such as 192.168.1.240-192.168.1.250,fd77::100/120.
     #[arg(long, env = "MINIK8S_LOAD_BALANCER_POOL", value_name = "RANGE", value_delimiter = ',')]
     pub load_balancer_pool: Vec<Range>,
 }

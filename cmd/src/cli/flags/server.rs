@@ -88,7 +88,7 @@ pub struct Server {
     #[arg(long, env = "MINIK8S_ADVERTISE_ADDRESS", value_name = "IP", value_parser = unicast_ip)]
     pub advertise_address: Option<IpAddr>,
     /// Unused address in the servers' subnet, or one per IP family, that a server with quorum holds as a virtual IP for
-    /// the API. It is in the certificate, printed kubeconfigs and join commands. Use the same value on all servers.
+    /// the API. It is in the certificate, printed kubeconfigs and join commands.
     #[arg(long, env = "MINIK8S_API_VIP", value_name = "IP")]
     pub api_vip: Option<netdata::Dual<IpAddr>>,
     /// Join an existing cluster as an additional server, through these comma-separated server URLs
@@ -156,10 +156,10 @@ pub struct Server {
     pub networks: Networks,
     #[command(flatten)]
     pub components: super::components::Components,
-    /// Turn off the built-in Ingress controller on all nodes. Use the same value on all servers.
+    /// Turn off the built-in Ingress controller on all nodes.
     #[arg(long, env = "MINIK8S_DISABLE_INGRESS")]
     pub disable_ingress: bool,
-    /// The TLS Secret for Ingress hosts without a certificate. Use the same value on all servers.
+    /// The TLS Secret for Ingress hosts without a certificate.
     #[arg(long, env = "MINIK8S_INGRESS_DEFAULT_CERTIFICATE", value_name = "NAMESPACE/NAME", value_parser = secret_name)]
     pub ingress_default_certificate: Option<String>,
     /// Also run a node in this process, so that pods can run on this server. The flags below configure that node. k3s'
@@ -206,7 +206,7 @@ pub struct Encrypt {
 
 #[derive(Args, Clone, Debug)]
 pub struct Scheduling {
-    /// KubeSchedulerConfiguration file with scheduling profiles, such as bin packing. Use the same file on all servers.
+    /// KubeSchedulerConfiguration file with scheduling profiles, such as bin packing.
     #[arg(long, env = "MINIK8S_SCHEDULER_CONFIG", value_name = "FILE")]
     pub scheduler_config: Option<PathBuf>,
 }
@@ -229,17 +229,14 @@ impl Scheduling {
 pub struct ClusterAccess {
     #[command(flatten)]
     pub files: Access,
-    /// Admission plugins to enable besides the defaults, such as AlwaysPullImages,DenyServiceExternalIPs. Use the same
-    /// value on all servers.
+    /// Admission plugins to enable besides the defaults, such as AlwaysPullImages,DenyServiceExternalIPs.
     #[arg(long, env = "MINIK8S_ENABLE_ADMISSION_PLUGINS", value_name = "NAME", value_delimiter = ',')]
     pub enable_admission_plugins: Vec<String>,
-    /// How long a new pod stays on a node that is not ready, unless it has its own toleration. Use the same value on
-    /// all servers.
+    /// How long a new pod stays on a node that is not ready, unless it has its own toleration.
     #[arg(long, env = "MINIK8S_DEFAULT_NOT_READY_TOLERATION_SECONDS", value_name = "SECONDS")]
     #[arg(default_value_t = DefaultTolerationSeconds::default().not_ready, value_parser = whole_seconds)]
     default_not_ready_toleration_seconds: u32,
-    /// How long a new pod stays on a node that is unreachable, unless it has its own toleration. Use the same value on
-    /// all servers.
+    /// How long a new pod stays on a node that is unreachable, unless it has its own toleration.
     #[arg(long, env = "MINIK8S_DEFAULT_UNREACHABLE_TOLERATION_SECONDS", value_name = "SECONDS")]
     #[arg(default_value_t = DefaultTolerationSeconds::default().unreachable, value_parser = whole_seconds)]
     default_unreachable_toleration_seconds: u32,
