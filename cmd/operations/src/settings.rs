@@ -22,7 +22,8 @@ const ACTION: &str = "get the cluster's settings";
 pub async fn fetch(admin: &AdminClient) -> Result<SettingsStatus> {
     match admin.request_json(Method::GET, paths::CLUSTER_SETTINGS, ACTION).await {
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Err(Error::message(format!(
-            "the server at {} keeps no settings for its cluster: upgrade it, or change its flags",
+            "the server at {} keeps no settings for its cluster, as in `minik8s dev` or before an upgrade: change its \
+             flags instead",
             admin.server()
         ))),
         result => result,

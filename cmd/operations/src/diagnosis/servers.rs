@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use admin_client::AdminClient;
-use api::cluster_api::{ClusterStatus, paths};
+use api::cluster_api::{ClusterStatus, cluster_settings::SettingsStatus, paths};
 use doctor::{Cluster, Skipped};
 use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use reporting::{Cause, Result, bail};
@@ -11,7 +11,6 @@ use reqwest::{Method, StatusCode, header::DATE, tls::TlsInfo};
 use tokio::time::Instant;
 
 use super::reader::{JSON, Reader, reason};
-use crate::settings;
 
 /// Every user may read this. Its `etcd` check fails without a leader.
 const READYZ: &str = "/readyz?verbose";
@@ -37,8 +36,11 @@ pub async fn collect(reader: &Reader, cluster: &mut Cluster, skipped: &mut Vec<S
         Err(error) => skipped.push(Skipped { check: "servers and store".to_owned(), reason: reason(&error) }),
     }
     if cluster.servers.status.has_leader() {
-        match settings::fetch_if_readable(&reader.admin).await {
-            Ok(settings) => cluster.servers.settings = settings.unwrap_or_default(),
+        let response = reader.get(paths::CLUSTER_SETTINGS, JSON, "get the cluster's settings").await;
+        match response.and_then(|body| Ok(serde_json::from_slice::<SettingsStatus>(&body)?)) {
+            Ok(settings) => cluster.servers.settings = settings,
+            // A development cluster keeps none, and neither does a server before its upgrade.
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {}
             Err(error) => skipped.push(Skipped { check: "settings".to_owned(), reason: reason(&error) }),
         }
     }
