@@ -72,3 +72,18 @@ async fn servers_that_rotate_their_addresses_keep_one_each() {
     let _third = start(third).await;
     wait_for_records(&first, &addresses).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_without_a_leader_says_which_servers_respond() {
+    let first = Stopped::new().start().await;
+    let second = Stopped::new().join(&first).await;
+    let _stopped = kill(second).await;
+    wait_until("the leader steps down", || !first.server.app.storage.has_leader()).await;
+    let status = first.get("/minik8s/v1/status", "").await.body;
+    let members = status["members"].as_array().expect("members");
+    assert_eq!(members.len(), 2, "{status}");
+    for member in members {
+        assert_eq!(member["responding"], member["id"] == status["id"], "{status}");
+        assert!(member["reachable"].is_null() && member["storedURL"].is_null(), "{status}");
+    }
+}
