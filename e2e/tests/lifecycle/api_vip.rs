@@ -153,7 +153,7 @@ fn agent_on_the_holder_joins_through_the_address_without_adopting_it() -> Result
         let status = minik8s(&cluster, &host, "status --data-dir m")?;
         Ok(status.contains(" at https://10.77.0.1:6443").then_some(status))
     })?;
-    ensure!(status.contains(&format!("minik8s server --api-vip {VIP} --join {URL} ")), "{status}");
+    ensure!(status.contains(&format!("minik8s server --join {URL} ")), "{status}");
     let command = minik8s(&cluster, &host, "token create --print-join-command --data-dir m")?;
     ensure!(command.starts_with(&format!("minik8s agent --join {URL} ")), "the join command lacks {URL}");
 

@@ -8,8 +8,8 @@ const SCREEN_LINES: usize = 24;
 const SCREEN_COLUMNS: usize = 100;
 
 /// The commands that have no result to report: they run, start or stop something, or print one value or a stream.
-const WITHOUT_JSON: &str = "agent, dev exec, dev stop, dev start, envtest, console, logs, backup get, completion, stop, \
-    settings get";
+const WITHOUT_JSON: &str = "agent, dev exec, dev stop, dev start, envtest, console, logs, backup get, completion, \
+    stop, settings get";
 
 fn all_commands() -> Vec<(String, Command)> {
     let mut all = Vec::new();
