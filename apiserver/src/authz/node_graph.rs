@@ -1,8 +1,11 @@
-//! The Node authorizer's graph: the Secrets, ConfigMaps, ServiceAccounts and claims that each node's pods reference.
+//! The Node authorizer's graph: the Secrets, ConfigMaps, ServiceAccounts, claims and registries of each node's pods.
 
 use std::collections::HashSet;
 
-use api::{json::str_field, pod::ephemeral_claim_name};
+use api::{
+    json::str_field, pod::ephemeral_claim_name, util::registries_config::split_registry,
+    well_known::MIRROR_POD_ANNOTATION,
+};
 use kinds::catalog::core;
 use serde::Deserialize;
 use serde_json::Value;
@@ -22,6 +25,8 @@ pub enum ReferenceKind {
     Claim,
     /// A ResourceClaim.
     DeviceClaim,
+    /// The registry of an image. It has no namespace.
+    Registry,
 }
 
 /// An object that a pod or an Ingress references.
@@ -35,6 +40,10 @@ pub struct ReferencedObject {
 impl ReferencedObject {
     pub fn secret(namespace: &str, name: &str) -> ReferencedObject {
         ReferencedObject { kind: ReferenceKind::Secret, namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+
+    pub fn registry(name: &str) -> ReferencedObject {
+        ReferencedObject { kind: ReferenceKind::Registry, namespace: String::new(), name: name.to_owned() }
     }
 }
 
@@ -83,7 +92,7 @@ impl NodeGraph {
     }
 }
 
-/// The pod fields that can change its references: the node, ephemeral containers and generated claim names.
+/// The pod fields that can change its references: the node, images, ephemeral containers and generated claim names.
 #[derive(Default, PartialEq, Deserialize)]
 struct ReferenceFields {
     #[serde(default)]
@@ -103,7 +112,15 @@ struct Status {
 #[serde(rename_all = "camelCase", default)]
 struct Spec {
     node_name: String,
+    init_containers: Option<Vec<Container>>,
+    containers: Option<Vec<Container>>,
     ephemeral_containers: Value,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct Container {
+    image: Option<String>,
 }
 
 /// Whether an update leaves the references unchanged, as most status updates do.
@@ -116,7 +133,21 @@ fn is_same(old: &KeyValue, new: &KeyValue) -> bool {
 fn node_and_references(pod: &[u8]) -> Option<(String, Vec<ReferencedObject>)> {
     let pod: Value = serde_json::from_slice(pod).ok()?;
     let node = pod["spec"]["nodeName"].as_str().filter(|node| !node.is_empty())?;
-    Some((node.to_owned(), references(&pod)))
+    let mut references = references(&pod);
+    references.extend(registries(&pod).into_iter().map(ReferencedObject::registry));
+    Some((node.to_owned(), references))
+}
+
+/// Returns the registries of a pod's images. A mirror pod has none, since a node can create one with any image.
+fn registries(pod: &Value) -> HashSet<&str> {
+    if api::meta::annotation(pod, MIRROR_POD_ANNOTATION).is_some() {
+        return HashSet::new();
+    }
+    let spec = &pod["spec"];
+    let fields = ["initContainers", "containers", "ephemeralContainers"];
+    let of_containers = fields.into_iter().flat_map(|field| list(&spec[field])).map(|container| &container["image"]);
+    let of_volumes = list(&spec["volumes"]).map(|volume| &volume["image"]["reference"]);
+    of_containers.chain(of_volumes).filter_map(Value::as_str).map(|image| split_registry(image).0).collect()
 }
 
 /// Lists the objects that the kubelet must read to run a pod.

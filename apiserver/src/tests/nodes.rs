@@ -1,5 +1,6 @@
 //! The Node authorizer, NodeRestriction and node join: what node credentials and the join token allow.
 
+mod registries;
 mod secret_keys;
 
 use api::{cluster_api::paths, meta};

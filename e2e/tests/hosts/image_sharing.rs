@@ -163,6 +163,33 @@ fn cache_serves_another_cluster_even_without_the_registry() -> Result<()> {
     second.wait("a smaller cache", seconds(30), || Ok((!blobs.join(&web).exists()).then_some(())))
 }
 
+#[test]
+fn nodes_pull_with_the_registries_of_the_cluster() -> Result<()> {
+    let cluster = Cluster::start("imgconf", &["a", "b"])?;
+    let _registry = start_private_registry(&cluster)?;
+    let mirror = |host: &str| json!({"endpoint": [format!("http://{host}")]});
+    let config = json!({"mirrors": {"images.test": mirror(PRIVATE), "docker.io": mirror("localhost:1")},
+        "configs": {PRIVATE: {"auth": {"username": "u", "password": "p"}}}});
+    fs::write(cluster.path("cluster-registries.yaml"), config.to_string())?;
+    sh(&cluster, &cluster.server_host, "$M settings set --data-dir m registries=cluster-registries.yaml")?;
+
+    assert_contains(&run(&cluster, "private", "a", "images.test/library/nginx", "Always")?, "@sha256:");
+    let [_, web, _] = layers()?;
+    assert!(!cluster.path("a/images/shared/layers").join(web).exists());
+    // The node's own file names another mirror for Docker Hub.
+    assert_contains(&run(&cluster, "public", "b", "busybox", "Always")?, "@sha256:");
+
+    for (node, has_password) in [("a", true), ("b", false)] {
+        let certificate = node_certificate(&cluster, node)?;
+        let request = r#"-H 'Content-Type: application/json' -d '{"registry": "images.test"}'"#;
+        let curl =
+            format!("curl -fsk --noproxy '*' {certificate} {request} https://10.77.0.1:6443/minik8s/v1/registries");
+        let response: Value = serde_json::from_str(&sh(&cluster, &cluster.client_host, &curl)?)?;
+        assert_eq!(response["config"]["configs"][PRIVATE]["auth"]["password"] == "p", has_password, "{node}");
+    }
+    Ok(())
+}
+
 #[track_caller]
 fn assert_contains(text: &str, expected: &str) {
     assert!(text.contains(expected), "{expected:?} is not in {text:?}");

@@ -28,7 +28,9 @@ pub fn is_gateway_reference(storage: &Storage, object: &ReferencedObject) -> Res
             };
             Ok(policies.iter().any(trusts) || is_listener_reference(storage, "ConfigMap", object)?)
         }
-        ReferenceKind::ServiceAccount | ReferenceKind::Claim | ReferenceKind::DeviceClaim => Ok(false),
+        ReferenceKind::ServiceAccount | ReferenceKind::Claim | ReferenceKind::DeviceClaim | ReferenceKind::Registry => {
+            Ok(false)
+        }
     }
 }
 

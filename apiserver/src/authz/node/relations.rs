@@ -134,6 +134,12 @@ pub async fn needs_whole(
         || object.kind == ReferenceKind::Secret && is_volume_secret(authz, node, object, freshness).await?)
 }
 
+/// Whether a pod that is bound to the node has an image in the registry.
+pub async fn uses_registry(authz: &Authorization, node: &str, registry: &str) -> Result<bool, Status> {
+    let registry = ReferencedObject::registry(registry);
+    authz.node_graph.check(&authz.storage.store, |graph| graph.has(node, &registry)).await
+}
+
 /// Returns what the built-in proxy of every node uses an object for.
 pub async fn proxy_usages(
     authz: &Authorization,
