@@ -156,6 +156,11 @@ impl Audit {
         Ok(Audit { options, policy, webhook_config, backends })
     }
 
+    pub fn reload(&self) -> Result<(), String> {
+        self.policy.reload()?;
+        self.webhook_config.reload().map(drop)
+    }
+
     pub async fn watch_config(&self) {
         tokio::join!(self.policy.watch_for_changes(), self.webhook_config.watch_for_changes());
     }

@@ -80,6 +80,10 @@ impl Authorization {
         })
     }
 
+    pub fn reload(&self) -> Result<(), String> {
+        self.authorizers.reload().map(drop)
+    }
+
     pub async fn watch_config(&self) {
         self.authorizers.watch_for_changes().await;
     }

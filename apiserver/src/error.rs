@@ -61,6 +61,10 @@ pub enum Error {
 
     #[error("the cluster has been restored or recovered without this server: it can rejoin through {url}")]
     Superseded { url: String },
+
+    /// The [`SettingsHandler`](crate::SettingsHandler) knows with which ones to start again.
+    #[error("this server has started with other settings than the cluster's")]
+    OtherSettings,
 }
 
 impl<T> utils::OpaqueError<T> for Error {}

@@ -60,12 +60,13 @@ use authority::LoadedCa;
 use leaf::{Profile, load_or_issue_leaf, validity_of};
 
 /// What a server writes into `<data-dir>/tls`.
-pub const TLS_FILES: [&str; 13] = [
+pub const TLS_FILES: [&str; 14] = [
     "ca.crt",
     "ca.key",
     "service-account.key",
     "encryption.key",
     "trust.json",
+    "settings",
     "server.crt",
     "server.key",
     "admin.crt",

@@ -20,6 +20,8 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         // Reverse tunnel routes act on the calling node, so administrators are denied too.
         Route::ControlStream | Route::TunnelConnection { .. } if identity.node().is_some() => return Verdict::Allow,
         Route::ControlStream | Route::TunnelConnection { .. } => return Verdict::deny(),
+        // It returns credentials for the calling node's pods.
+        Route::Registries => return Verdict::allow_if(identity.node().is_some()),
         // A machine reports about itself, and an administrator is none.
         Route::UpgradeSync => {
             let is_this_server = identity.user == LOOPBACK_USER && identity.in_group(MASTERS);
@@ -69,6 +71,9 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         | Route::RotateCa
         | Route::SigningKey { .. }
         | Route::Settings
+        | Route::ClusterSettings
+        | Route::ChangeClusterSettings
+        | Route::ClusterSetting { .. }
         | Route::Status
         | Route::PromoteServer { .. }
         | Route::UpdateServer { .. }
@@ -80,6 +85,7 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         | Route::Upgrade
         | Route::ReplaceUpgrade
         | Route::UpgradeSync
+        | Route::Registries
         | Route::UploadBinary { .. }
         | Route::ControlStream
         | Route::TunnelConnection { .. }

@@ -25,6 +25,7 @@ mod authentication;
 mod authorization;
 mod deadline;
 mod request_info;
+mod settings_gate;
 
 /// What the filters have recorded about a request, however far it got.
 struct RequestState<'a> {
@@ -91,6 +92,7 @@ async fn run_chain(
     let authorized = async {
         let target = request_info::resolve(&app.storage.store, &app.kinds, &head).await;
         *series = target.route.as_ref().ok().and_then(|route| app.metrics.requests.series(route));
+        settings_gate::pass(app, &peer, target.route.as_ref().ok()).await?;
         let user = authentication::authenticate(&app.authn, &peer, &target, &mut head.headers).await;
         permit.admit_client(user.as_deref().ok(), &head.extensions).await?;
         let name = target.object_name();
@@ -120,6 +122,9 @@ async fn run_chain(
     };
 
     let (route, mut request) = (target.route?, Request::from_parts(head, body));
+    if matches!(route, Route::ChangeClusterSettings) {
+        request.extensions_mut().insert(peer);
+    }
     let websocket = match &route {
         Route::Resource(info) if is_remote => Socket::negotiate(info, &mut request).await?,
         _ => None,

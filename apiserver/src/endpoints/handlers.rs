@@ -15,7 +15,10 @@ use crate::{
     app::App,
     authn::{TokenOptions, signing_keys::SigningKeys},
     authz,
-    cluster::{join_tokens, manifests, members, node_join, raft_transport, shared_secrets, snapshot, status, upgrade},
+    cluster::{
+        join_tokens, manifests, members, node_join, raft_transport, settings::routes as settings_routes,
+        shared_secrets, snapshot, status, upgrade,
+    },
     egress::{node::pod_streams, proxy},
     endpoints::discovery,
     history,
@@ -38,6 +41,7 @@ mod component_status;
 mod encryption;
 mod get;
 mod ingress_secrets;
+mod registries;
 mod signing_keys;
 mod token_request;
 mod watch;
@@ -85,8 +89,15 @@ pub async fn handle(
         Route::Ca => rotation::status(&app.trust, &app.storage).await,
         Route::NodeTrust => confirmations::sync_node(&app.trust, &app.storage, &identity, request).await,
         Route::IngressSecrets => ingress_secrets::check(&app.authz, &app.storage, request).await,
+        Route::Registries => {
+            Box::pin(registries::respond(&app.authz, app.cluster.settings.registries(), &identity, request)).await
+        }
         Route::Settings => settings(&app, form),
+        Route::ClusterSettings => Box::pin(settings_routes::status(&app, &identity)).await,
+        Route::ClusterSetting { name } => Box::pin(settings_routes::value(&app, &identity, &name)).await,
+        Route::ChangeClusterSettings => Box::pin(settings_routes::change(&app, &identity, request)).await,
         Route::Status => status::respond(&app, headers).await,
+        Route::Servers if query.flag("settings") => Box::pin(settings_routes::export(&app, &identity, request)).await,
         Route::Servers => members::join(&app, &identity, request).await,
         Route::PromoteServer { member } => members::promote(&app.cluster, &member).await,
         Route::UpdateServer { member } => members::update_address(&app.cluster, &member, request).await,

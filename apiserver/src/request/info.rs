@@ -60,11 +60,20 @@ pub enum Route {
     NodeTrust,
     /// Tells a node which Secrets of its ingress have not changed.
     IngressSecrets,
+    /// Gives a node the cluster's `registries.yaml`.
+    Registries,
     /// Security-relevant settings.
     Settings,
+    /// The status of the settings that the cluster keeps.
+    ClusterSettings,
+    ChangeClusterSettings,
+    /// The value of one of them.
+    ClusterSetting {
+        name: String,
+    },
     /// This server's status and the member list.
     Status,
-    /// Adds a server.
+    /// Adds a server, or gives it the cluster's settings.
     Servers,
     PromoteServer {
         member: String,
@@ -159,6 +168,7 @@ impl Route {
             Route::Join
                 | Route::NodeTrust
                 | Route::IngressSecrets
+                | Route::Registries
                 | Route::ControlStream
                 | Route::TunnelConnection { .. }
                 | Route::Servers
@@ -376,7 +386,9 @@ fn minik8s_route(method: &Method, path: &str) -> Result<Route, Status> {
         paths::CA => read(Route::Ca).or(post(Route::RotateCa)),
         paths::NODE_TRUST => post(Route::NodeTrust),
         paths::INGRESS_SECRETS => post(Route::IngressSecrets),
+        paths::REGISTRIES => post(Route::Registries),
         paths::SETTINGS => read(Route::Settings),
+        paths::CLUSTER_SETTINGS => read(Route::ClusterSettings).or(post(Route::ChangeClusterSettings)),
         paths::STATUS => read(Route::Status),
         paths::SERVERS => post(Route::Servers),
         paths::TOKENS => read(Route::Tokens).or(post(Route::CreateToken)),
@@ -414,6 +426,8 @@ fn minik8s_item_route(method: &Method, path: &str) -> Result<Route, Status> {
         }
     } else if let Some(id) = suffix_after(paths::TOKENS) {
         (method == Method::DELETE).then_some(Route::Token { id })
+    } else if let Some(name) = suffix_after(paths::CLUSTER_SETTINGS) {
+        is_read(method).then_some(Route::ClusterSetting { name })
     } else if let Some(id) = suffix_after(paths::SIGNING) {
         (method == Method::DELETE).then_some(Route::SigningKey { id })
     } else if let Some(member) = suffix_after(paths::SERVERS) {
@@ -590,6 +604,8 @@ mod tests {
             ("DELETE", "/minik8s/v1/signing/ab12", "SigningKey { id: \"ab12\" }"),
             ("GET", "/minik8s/v1/signing/ab12", "405"),
             ("GET", "/minik8s/v1/settings", "Settings"),
+            ("POST", "/minik8s/v1/cluster-settings", "ChangeClusterSettings"),
+            ("GET", "/minik8s/v1/cluster-settings/encrypt", "ClusterSetting { name: \"encrypt\" }"),
             ("GET", "/minik8s/v1/status", "Status"),
             ("POST", "/minik8s/v1/servers", "Servers"),
             ("DELETE", "/minik8s/v1/servers/10.0.0.3", "RemoveServer { member: \"10.0.0.3\" }"),

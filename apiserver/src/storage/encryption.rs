@@ -249,8 +249,7 @@ impl EncryptedStore {
 
     /// Reverses [`EncryptedStore::wrap`].
     pub fn unwrap_secret(&self, name: &str, wrapped: &str) -> Result<Vec<u8>, Status> {
-        let kek = self.kek()?;
-        let secret = BASE64_STANDARD.decode(wrapped).ok().and_then(|bytes| kek.decrypt(name.as_bytes(), &bytes));
+        let secret = unwrap_with(self.kek()?, name, wrapped);
         secret.ok_or_else(|| Status::internal(format!("{} cannot decrypt the {name}", self.key_file.display())))
     }
 
@@ -310,6 +309,15 @@ pub fn decryptor(
         };
         value.ok_or_else(|| unreadable(&kv.key, "it is damaged, or its key is lost"))
     })
+}
+
+/// Like [`EncryptedStore::unwrap_secret`], for a closed store, with the content of its key file.
+pub fn unwrap_with_key_file(content: &[u8], name: &str, wrapped: &str) -> Option<Vec<u8>> {
+    unwrap_with(&Key::new(&key_file::parse(content)?), name, wrapped)
+}
+
+fn unwrap_with(kek: &Key, name: &str, wrapped: &str) -> Option<Vec<u8>> {
+    kek.decrypt(name.as_bytes(), &BASE64_STANDARD.decode(wrapped).ok()?)
 }
 
 fn parse_record(kv: &KeyValue) -> Result<Record, String> {

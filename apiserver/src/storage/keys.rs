@@ -34,6 +34,9 @@ pub const TRUST_CONFIRMATIONS: &str = "/minik8s/trust/confirmed/";
 /// The prefix of the known client certificates, by serial number.
 pub const CERTIFICATES: &str = "/minik8s/certificates/";
 
+/// The cluster's settings, wrapped by the key encryption key.
+pub const SETTINGS: &str = "/minik8s/settings";
+
 /// The upgrade that `minik8s upgrade` drives.
 pub const UPGRADE: &str = "/minik8s/upgrade/state";
 

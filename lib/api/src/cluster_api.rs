@@ -32,7 +32,7 @@ pub use certificates::{
 pub use encryption::{EncryptionKey, EncryptionPhase, EncryptionStatus};
 pub use expiry::{CertificateExpiry, CertificateRole, LastBackup, ScheduleStatus, is_in_future};
 pub use nodes::{NodeJoinRequest, NodeJoinResponse, NodeNetwork, Trust, TrustUpdate};
-pub use servers::{MemberResponse, NetworkFlags, ServerJoinRequest, ServerJoinResponse};
+pub use servers::{JoinSettings, MemberResponse, NetworkFlags, ServerJoinRequest, ServerJoinResponse};
 pub use settings::{AuditSettings, Settings};
 pub use signing::{SigningKey, SigningStatus};
 pub use status::{ClusterStatus, Datastore, Member, QuotaStatus, StalledComponent, Vip};

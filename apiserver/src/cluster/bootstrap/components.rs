@@ -31,15 +31,6 @@ pub async fn reconcile(app: &App) -> Result<(), Error> {
     }
 }
 
-pub fn warn_of_mismatch(app: &App) {
-    let Ok(Some(namespace)) = app.storage.find(core("namespaces"), "", NAMESPACE) else { return };
-    let leader = meta::annotation(&namespace, ANNOTATION).unwrap_or_default();
-    let own = app.cluster.disabled.to_string();
-    if app.standalone.is_none() && own != leader {
-        tracing::warn!(own, leader, "the leader disables other components; give all servers the same --disable flags");
-    }
-}
-
 async fn publish(app: &App) -> Result<(), Status> {
     let kind = core("namespaces");
     let Some(mut namespace) = app.storage.find(kind, "", NAMESPACE)? else { return Ok(()) };

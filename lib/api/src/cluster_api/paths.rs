@@ -24,10 +24,11 @@ pub const REGISTRIES: &str = "/minik8s/v1/registries";
 pub const SETTINGS: &str = "/minik8s/v1/settings";
 /// A GET reports on the cluster's settings, and a POST changes some.
 pub const CLUSTER_SETTINGS: &str = "/minik8s/v1/cluster-settings";
-/// A POST gives the cluster's settings to a server, with their credentials.
-pub const SERVER_SETTINGS: &str = "/minik8s/v1/server-settings";
 pub const STATUS: &str = "/minik8s/v1/status";
 pub const SERVERS: &str = "/minik8s/v1/servers";
+/// A POST gives the cluster's settings to a server, with their credentials. On a path that it does not know, a server
+/// that keeps no settings would send the server token to its authentication webhook.
+pub const SERVER_SETTINGS: &str = "/minik8s/v1/servers?settings=true";
 pub const TOKENS: &str = "/minik8s/v1/tokens";
 pub const ROTATE_TOKEN: &str = "/minik8s/v1/tokens/rotate";
 pub const HISTORY: &str = "/minik8s/v1/history";

@@ -19,6 +19,26 @@ pub struct ServerJoinRequest {
     /// The memory that its store's quota follows. `None` with `--store-quota`.
     #[serde(rename = "memoryBytes", skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<u64>,
+    #[serde(default, skip_serializing_if = "JoinSettings::is_own")]
+    pub settings: JoinSettings,
+}
+
+/// Where the settings of a joining server come from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JoinSettings {
+    /// It knows only its flags. See [`crate::release_0_3_0`].
+    #[default]
+    Own,
+    /// It takes the cluster's, so its [`NetworkFlags`] differ only where its own flags do.
+    Inherited,
+    /// It has been a member. Its copy may be older or newer than the cluster's, so its flags are not compared.
+    Kept,
+}
+
+impl JoinSettings {
+    fn is_own(&self) -> bool {
+        *self == JoinSettings::Own
+    }
 }
 
 /// The cluster-wide flags, which must match on every server.
