@@ -1,7 +1,7 @@
 //! Runs scheduled backups and S3 snapshots once per cluster, and reports on them.
 //!
 //! Every server that has a schedule competes for each run by updating its ConfigMap. So a schedule works whichever
-//! server is the leader, also if only one server has the flags or the directory.
+//! server is the leader, also if only one server has the directory.
 
 mod job;
 pub mod last_backup;
@@ -39,6 +39,8 @@ pub struct Schedule {
     keep: Retention,
     /// 0 disables rehearsals.
     rehearsal_seconds: i64,
+    /// Whether it comes from the cluster's settings, and not from this server's own flags.
+    is_inherited: bool,
     /// The status as this server last saw it.
     observed: Arc<Mutex<Option<BackupStatus>>>,
 }
@@ -46,12 +48,25 @@ pub struct Schedule {
 impl Schedule {
     pub fn new(job: Job, interval: Duration, keep: Retention) -> Schedule {
         let interval_seconds = u32::try_from(interval.as_secs().max(1)).unwrap_or(u32::MAX);
-        Schedule { job, interval_seconds, time_of_day: None, keep, rehearsal_seconds: 0, observed: Arc::default() }
+        Schedule {
+            job,
+            interval_seconds,
+            time_of_day: None,
+            keep,
+            rehearsal_seconds: 0,
+            is_inherited: false,
+            observed: Arc::default(),
+        }
     }
 
     /// Moves all runs but the first to a time in the server's time zone, if the interval is whole days.
     pub fn at(self, time: Time) -> Schedule {
         Schedule { time_of_day: self.has_daily_interval().then(|| TimeOfDay::local(time)), ..self }
+    }
+
+    /// A server that has inherited a directory may lack it, so it first leaves each run to those that have it.
+    pub fn inherited(self, is_inherited: bool) -> Schedule {
+        Schedule { is_inherited, ..self }
     }
 
     pub fn rehearsing_every(self, interval: Duration) -> Schedule {

@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc};
 use admin_client::{AdminClient, KubeContext};
 use api::cluster_api::backup_status::{BACKUPS, S3_SNAPSHOTS};
 use apiserver::Snapshots;
-use backup::Retention;
+use backup::{Location, Retention};
 use client::Client;
 use k8s_openapi::api::core::v1::Namespace;
 use reporting::{Context, Error, Reporter, Result};
@@ -53,6 +53,15 @@ impl Job {
         match self {
             Job::Backup(_) => Names { config_map: BACKUPS, label: "backup" },
             Job::S3Snapshot(_) => Names { config_map: S3_SNAPSHOTS, label: "s3-snapshot" },
+        }
+    }
+
+    /// The repository, if it is a directory.
+    pub(super) fn directory(&self) -> Option<PathBuf> {
+        let Job::Backup(config) = self else { return None };
+        match &config.location {
+            Location::Directory(dir) => Some(dir.clone()),
+            Location::S3(_) => None,
         }
     }
 

@@ -38,6 +38,39 @@ pub fn next_step(status: &BackupStatus, interval: i64, now: i64) -> Step {
     if is_due { Step::Start } else { Step::Wait }
 }
 
+/// What a server has of a repository that is a directory.
+#[derive(Clone, Copy, Debug)]
+pub enum Reach {
+    Repository,
+    /// It may be an empty mount point.
+    Directory,
+    Nothing,
+}
+
+/// Counts the polls at which a server has left one due run to the others.
+#[derive(Default)]
+pub struct Deferral {
+    /// When the previous run succeeded and failed.
+    after: (i64, i64),
+    polls: u32,
+}
+
+impl Deferral {
+    /// Only for a while: if no server has the repository, one must create it, or report that it is missing.
+    pub fn defers(&mut self, status: &BackupStatus, reach: Reach) -> bool {
+        let after = (status.last_success, status.last_failure);
+        self.polls = if self.after == after { self.polls.saturating_add(1) } else { 1 };
+        self.after = after;
+        // Each other server polls at least once in two polls of this one.
+        let max_polls = match reach {
+            Reach::Repository => 0,
+            Reach::Directory => 2,
+            Reach::Nothing => 4,
+        };
+        self.polls <= max_polls
+    }
+}
+
 /// Whether to rehearse a restore of the backup that has just been saved. The first one is always rehearsed.
 pub fn is_rehearsal_due(status: &BackupStatus, rehearsal_seconds: i64, interval: i64, now: i64) -> bool {
     let has_passed = status.rehearsal_error.is_empty() && !status.is_rehearsal_unfinished;
@@ -124,6 +157,17 @@ mod tests {
             status.write(&mut annotations);
             assert_eq!(BackupStatus::parse(&annotations), status);
             assert_eq!(next_step(&status, DAY, THEN + elapsed), step, "{status:?} {elapsed}");
+        }
+    }
+
+    #[test]
+    fn server_without_the_repository_lets_the_others_go_first() {
+        for (reach, expected) in [(Reach::Repository, 0), (Reach::Directory, 2), (Reach::Nothing, 4)] {
+            let mut deferral = Deferral::default();
+            for last_success in [0, 100] {
+                let status = BackupStatus { last_success, ..BackupStatus::default() };
+                assert_eq!((0..10).filter(|_| deferral.defers(&status, reach)).count(), expected, "{reach:?}");
+            }
         }
     }
 }

@@ -20,7 +20,7 @@ use super::{
     job::{LocalServer, Saved, on_thread},
     local_times::LocalTimes,
     now,
-    plan::{self, Step},
+    plan::{self, Reach, Step},
     rehearsal::Rehearsal,
 };
 use crate::attempts::{Attempt, Attempts};
@@ -35,6 +35,8 @@ const RECORD_RETRY_DELAY: Duration = Duration::from_secs(3);
 /// Events expire after an hour.
 const OVERDUE_EVENT_SECONDS: i64 = 1800;
 const MAX_ERROR_CHARS: usize = 900;
+/// Every repository in restic's format has it.
+const REPOSITORY_FILE: &str = "config";
 const INTERRUPTED: &str = "the run was interrupted: its server stopped, or the cluster was restored";
 
 pub struct Runner {
@@ -46,6 +48,7 @@ pub struct Runner {
     rehearsal_attempts: Attempts,
     overdue_reported_at: AtomicI64,
     local_times: Mutex<LocalTimes>,
+    deferral: Mutex<plan::Deferral>,
     /// Rehearsals run beside the backups, so that they delay none.
     next_rehearsal: Mutex<Option<Rehearsal>>,
     rehearsal_due: Notify,
@@ -62,6 +65,7 @@ impl Runner {
             events,
             overdue_reported_at: AtomicI64::new(0),
             local_times: Mutex::default(),
+            deferral: Mutex::default(),
             next_rehearsal: Mutex::default(),
             rehearsal_due: Notify::new(),
         }
@@ -102,6 +106,7 @@ impl Runner {
             }
             // Another server may take the run.
             Step::Start if self.is_delayed(&self.attempts).await => Ok(()),
+            Step::Start if self.defers(&status).await => Ok(()),
             Step::Start => {
                 let holder = format!("{:016x}", fastrand::u64(..));
                 let rehearses = plan::is_rehearsal_due(&status, rehearsal_seconds, interval_seconds, started)
@@ -160,6 +165,18 @@ impl Runner {
                 tracing::warn!(%error, ?outcome, "failed to record the rehearsal of a restore");
             }
         }
+    }
+
+    /// Whether to leave a due run, for now, to a server that has the repository's directory.
+    async fn defers(&self, status: &BackupStatus) -> bool {
+        let Some(dir) = self.schedule.job.directory().filter(|_| self.schedule.is_inherited) else { return false };
+        let look = move || match (dir.join(REPOSITORY_FILE).exists(), dir.exists()) {
+            (true, _) => Reach::Repository,
+            (false, true) => Reach::Directory,
+            (false, false) => Reach::Nothing,
+        };
+        let reach = spawn_blocking(look).await.unwrap_or(Reach::Nothing);
+        self.deferral.lock().defers(status, reach)
     }
 
     /// Whether earlier attempts have ended with their process, which this one must first outlive for a while.
