@@ -119,13 +119,15 @@ fn restore_into(data_dir: &Path, source: &SnapshotFile, mode: RestoreMode) -> Re
         source.read(data_dir, |archive| Snapshot::inspect(archive).map(drop), drop)?;
     }
     let read = || source.read(data_dir, |archive| Snapshot::read(archive), |kept| kept);
-    Restore::prepare(data_dir, read, mode.into(), terminal())?.commit(terminal())?;
+    let restore = Restore::prepare(data_dir, read, mode.into(), terminal())?;
+    let flags = restore.start_flags();
+    restore.commit(source.passphrase.as_ref(), terminal())?;
     if isolated_cluster(data_dir).is_some() {
         outln!("start the cluster with `minik8s dev` and its previous flags");
         return Ok(());
     }
     let server = format!("minik8s server --node --data-dir {}", data_dir.display());
-    outln!("start the server with its previous flags, for example:  {server}");
+    outln!("start the server with {flags}, for example:  {server}");
     outln!("{SERVICE_HINT}");
     outln!("{NEW_ADDRESS_HINT}");
     Ok(())

@@ -22,9 +22,15 @@ pub struct RepositoryConfig {
 impl RepositoryConfig {
     /// Blocks.
     pub fn open(&self) -> Result<Repository> {
-        let repository =
-            Repository::open(&self.storage()?, Passphrase::read_to_decrypt(&self.passphrase_file)?.text()?)?;
-        Ok(repository.with_contents_reader(read_contents))
+        self.open_with_passphrase().map(|(repository, _)| repository)
+    }
+
+    /// Also returns the passphrase, whose file may be a pipe. Blocks.
+    pub fn open_with_passphrase(&self) -> Result<(Repository, Passphrase)> {
+        let storage = self.storage()?;
+        let passphrase = Passphrase::read_to_decrypt(&self.passphrase_file)?;
+        let repository = Repository::open(&storage, passphrase.text()?)?;
+        Ok((repository.with_contents_reader(read_contents), passphrase))
     }
 
     /// Blocks.

@@ -49,8 +49,13 @@ impl Selection {
 
 /// Restores the store and the server's own volumes into a data directory. Returns the backup's ID.
 pub async fn into_data_dir(backup: Selection, target: Target, reporter: &Reporter) -> Result<String> {
-    let source = backup.open(None, reporter).await?;
-    reporter.blocking(move |reporter| target.restore(&source, reporter).map(|()| source.id.clone())).await
+    let restore = move |reporter: &Reporter| {
+        let (repository, passphrase) = backup.repository.open_with_passphrase()?;
+        let source = Source::open(&repository, backup.id.as_deref(), None, reporter)?;
+        target.restore(&source, &passphrase, reporter)?;
+        Ok(source.id)
+    };
+    reporter.blocking(restore).await
 }
 
 /// Restores a namespace into a running cluster, or else the volumes that its nodes lack. `node_mapping` has pairs of an

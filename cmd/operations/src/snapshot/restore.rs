@@ -12,6 +12,7 @@ pub mod probe;
 use std::{collections::BTreeMap, path::Path};
 
 use apiserver::{Snapshot, WrappedKeys};
+use cluster_settings::offline::{self, Restored};
 use machine::rollback::Rollback;
 use reporting::{Context, Error, Reporter, Result, ensure};
 use store::{ClosedStore, Lineage, Revision, SnapshotSummary, StagedStore};
@@ -22,7 +23,7 @@ use self::{
     keys::{CA, Comparison},
     probe::Probe,
 };
-use super::store_version;
+use super::{passphrase::Passphrase, store_version};
 
 /// What a restore may change in a data directory.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,6 +43,8 @@ pub struct Restore<'a> {
     mode: RestoreMode,
     lineage: Lineage,
     keys: Comparison,
+    /// The record of the cluster's settings. Older snapshots have none.
+    settings: Option<Vec<u8>>,
     /// Dropped before `rollback`, which does not remove a lock that is held.
     store: StagedStore,
     rollback: Rollback,
@@ -80,12 +83,29 @@ impl<'a> Restore<'a> {
         if lineage == Lineage::Successor {
             announce_loss(contents.revision, reporter);
         }
+        let settings = snapshot.settings_record();
         let store = reporter.during("restoring the store", || store.stage(snapshot.store, lineage));
-        Ok(Restore { contents, data_dir, mode, lineage, keys, store: store.context("restore the store")?, rollback })
+        let store = store.context("restore the store")?;
+        Ok(Restore { contents, data_dir, mode, lineage, keys, settings, store, rollback })
     }
 
-    pub fn commit(mut self, reporter: &Reporter) -> Result<()> {
+    /// Says what the restored server is started with.
+    pub fn start_flags(&self) -> &'static str {
+        if self.settings.is_some() {
+            "its machine's flags (it has the cluster's settings)"
+        } else {
+            "its previous flags"
+        }
+    }
+
+    /// `passphrase` is that of the snapshot or repository. It opens those among the cluster's settings.
+    pub fn commit(mut self, passphrase: Option<&Passphrase>, reporter: &Reporter) -> Result<()> {
         self.keys.write_missing(self.data_dir)?;
+        if let Some(record) = &self.settings {
+            let (passphrase, is_copy) = (passphrase.map(Passphrase::bytes), self.lineage == Lineage::Copy);
+            offline::restore(self.data_dir, &Restored { record, passphrase, is_copy })
+                .context("restore the cluster's settings")?;
+        }
         self.rollback.commit();
         let replaced = self.store.commit().context("restore the store")?;
         store_version::record_build(self.data_dir);
@@ -107,6 +127,10 @@ impl<'a> Restore<'a> {
             Lineage::Successor => {
                 reporter
                     .info("if this server starts at a member's address, the other servers set their stores aside and rejoin it");
+            }
+            Lineage::Copy if self.settings.is_some() => {
+                reporter.info("this copy does not take the original's virtual IP, load balancer pool and backups");
+                reporter.info("while the original runs, start this copy without its address and the flags for those");
             }
             Lineage::Copy => {
                 reporter.info(

@@ -27,6 +27,7 @@ use crate::{
     },
     snapshot::{
         NEW_ADDRESS_HINT, SERVICE_HINT,
+        passphrase::Passphrase,
         restore::{Restore, RestoreMode, keys},
     },
 };
@@ -54,7 +55,7 @@ impl Target {
         Ok(Target { storage: StorageDirs { configured_dir, ..Paths::new(&data_dir).storage() }, data_dir, mode })
     }
 
-    pub fn restore(&self, source: &Source, reporter: &Reporter) -> Result<()> {
+    pub fn restore(&self, source: &Source, passphrase: &Passphrase, reporter: &Reporter) -> Result<()> {
         let archive = source.reader.open(Path::new(SNAPSHOT_FILE))?;
         let action = "cannot read the store";
         if self.mode.keys_only {
@@ -65,10 +66,11 @@ impl Target {
         let restore = Restore::prepare(&self.data_dir, read, self.mode, reporter)?;
         reporter.record_change();
         if !self.mode.in_place {
-            return self.restore_with_volumes(source, restore, reporter);
+            return self.restore_with_volumes(source, restore, passphrase, reporter);
         }
-        restore.commit(reporter)?;
-        reporter.info("start the server with its previous flags");
+        let flags = restore.start_flags();
+        restore.commit(Some(passphrase), reporter)?;
+        reporter.info(format!("start the server with {flags}"));
         reporter.info(SERVICE_HINT);
         reporter.info(NEW_ADDRESS_HINT);
         reporter.info(format!(
@@ -79,7 +81,13 @@ impl Target {
     }
 
     /// The store comes last, so that an interrupted restore can be repeated. A volume that fails stops nothing else.
-    fn restore_with_volumes(&self, source: &Source, restore: Restore<'_>, reporter: &Reporter) -> Result<()> {
+    fn restore_with_volumes(
+        &self,
+        source: &Source,
+        restore: Restore<'_>,
+        passphrase: &Passphrase,
+        reporter: &Reporter,
+    ) -> Result<()> {
         // Of several servers, it is not known which one this machine replaces.
         let own_node = if let [node] = &source.manifest.server_nodes[..] { Some(node.as_str()) } else { None };
         let mut other_nodes = BTreeSet::new();
@@ -125,15 +133,14 @@ impl Target {
             .with_context(|| format!("write to {data_dir}"))?;
         apiserver::open_node_names(&self.data_dir, restore.contents.revision)
             .with_context(|| format!("write to {data_dir}"))?;
-        restore.commit(reporter)?;
+        let flags = restore.start_flags();
+        restore.commit(Some(passphrase), reporter)?;
         for files in &source.manifest.unsaved_files {
             reporter.warning(format!("backup {} lacks {files}", source.id));
         }
 
         let node_flags = own_node.map(|node| format!(" --node --node-name {node}")).unwrap_or_default();
-        reporter.info(format!(
-            "start the server with its previous flags:  minik8s server{node_flags} --data-dir {data_dir}"
-        ));
+        reporter.info(format!("start the server with {flags}:  minik8s server{node_flags} --data-dir {data_dir}"));
         reporter.info(SERVICE_HINT);
         reporter.info(NEW_ADDRESS_HINT);
         reporter.info("for 24 hours, new machines can join under the old agents' names:  minik8s token create");
