@@ -1,7 +1,7 @@
 //! Removes what a failed first start or restore has created, and nothing else.
 //!
-//! Invariant: only paths that were absent when tracking began are removed, and outside the store and an unfinished
-//! clone, no directory that holds a file is removed as a whole.
+//! Invariant: only paths that were absent when tracking began are removed, and outside the store, the settings
+//! and an unfinished clone, no directory that holds a file is removed as a whole.
 
 use std::{
     collections::BTreeSet,
@@ -55,6 +55,7 @@ impl Rollback {
         }
         self.track_entries(&store, true)?;
         self.track_entries(&data_dir.join("tls"), false)?;
+        self.track_entries(&data_dir.join("tls/settings"), true)?;
         self.track_tree(&data_dir.join("manifests"));
         self.track_entries(&data_dir.join("history"), false)?;
         self.track_entries(&data_dir.join(api::cluster_api::trash::DIRECTORY), false)?;
@@ -232,7 +233,14 @@ mod tests {
         Ok(rollback)
     }
 
-    const CREATED: [&str; 5] = ["store/log/1.log", "tls/server.crt", "token", "agent/secret", "run/agent.lock"];
+    const CREATED: [&str; 6] = [
+        "store/log/1.log",
+        "tls/server.crt",
+        "tls/settings/files/registries",
+        "token",
+        "agent/secret",
+        "run/agent.lock",
+    ];
 
     #[test]
     fn removes_a_data_directory_that_it_created() {

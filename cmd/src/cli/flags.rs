@@ -59,6 +59,7 @@ pub use self::{
     kubelet::*,
     networks::Networks,
     pods::{Logs, Ps},
+    schedules::ResolvedSchedules,
     server::*,
     settings_command::{SettingsAction, SettingsCommand, SettingsFormat, SettingsLocation},
     snapshot::{RestoreMode, SnapshotAction},

@@ -50,6 +50,12 @@ const FIRST_STEPS: &str = "First steps:
 
 Run `minik8s help COMMAND` for details and for environment variables, such as MINIK8S_DATA_DIR.";
 
+const KINDS: &str = "\
+A flag that is marked as a cluster setting applies to all servers, and `minik8s settings` shows it.
+The other flags belong to this machine.
+
+";
+
 const MORE_HELP: &str = "For all flags and details, use --help.";
 
 /// One command in `help/commands.txt`.
@@ -71,7 +77,11 @@ pub fn command() -> Command {
         if command.get_name() == "ls" {
             command = command.visible_alias("list");
         }
-        command.after_help(format!("Examples:\n{}", entry.examples.join("\n")))
+        let mut note = "";
+        if entry.path == "server" {
+            (command, note) = (command.mut_args(with_kind), KINDS);
+        }
+        command.after_help(format!("{note}Examples:\n{}", entry.examples.join("\n")))
     });
     let describe = |name: &str| {
         let about = cli.find_subcommand(name).and_then(Command::get_about);
@@ -159,6 +169,15 @@ fn entries() -> Vec<Entry> {
         }
     }
     entries
+}
+
+/// Adds a sentence, which `-h` leaves out.
+fn with_kind(flag: Arg) -> Arg {
+    if flag.get_long().and_then(cluster_settings::table::setting).is_none() {
+        return flag;
+    }
+    let help = flag.get_help().map(ToString::to_string).unwrap_or_default();
+    flag.help(format!("{}. Cluster setting", help.trim_end_matches('.')))
 }
 
 fn with_topic(flag: clap::Arg) -> clap::Arg {

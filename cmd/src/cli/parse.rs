@@ -10,6 +10,7 @@ mod config_file;
 pub(super) mod disable_hint;
 pub mod kubeconfig_flag;
 mod object;
+pub mod overlay;
 pub(super) mod schema;
 pub mod service;
 mod service_repository;
@@ -172,11 +173,18 @@ fn parse_settings(schema: &Schema, given: Settings, report: &mut Report) -> Resu
     let settings = k3s::translate(schema, given, report);
     schema.validate(&settings, report);
     report.check(&schema.subcommand)?;
+    if schema.subcommand == "server" {
+        return overlay::parse(schema, settings).map(|server| Command::Server(Box::new(server)));
+    }
+    to_command(schema, &settings)
+}
+
+fn to_command(schema: &Schema, settings: &Settings) -> Result<Command, clap::Error> {
     let flags = settings.0.iter().flat_map(|setting| schema.arguments(setting));
     let args = ["minik8s", &schema.subcommand].map(OsString::from).into_iter().chain(flags);
     // The settings already include the environment.
     let cli = help::command().mut_subcommand(&schema.subcommand, |sub| sub.mut_args(|arg| arg.env(None)));
-    let mut command = from_matches(&cli.try_get_matches_from(args).map_err(|error| with_origins(error, &settings))?)?;
+    let mut command = from_matches(&cli.try_get_matches_from(args).map_err(|error| with_origins(error, settings))?)?;
     if let Command::Server(server) = &mut command {
         let is_explicit = |setting: &&Setting| {
             matches!(setting.source, Source::CommandLine | Source::File { .. }) && !schema.arguments(setting).is_empty()

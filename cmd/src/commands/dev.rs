@@ -328,5 +328,6 @@ fn server_config(flags: &flags::Dev, node: &node::Config) -> Result<Config> {
         datastore: None,
         schedules: Vec::new(),
         is_development: true,
+        settings: None,
     })
 }

@@ -8,18 +8,21 @@ mod migrate;
 mod recover;
 mod reset;
 mod secrets;
+mod settings;
+mod setup;
 mod startup_events;
 mod uplink;
 
 use std::{
     io::IsTerminal,
     net::IpAddr,
+    path::Path,
     pin::{Pin, pin},
     sync::Arc,
+    time::Duration,
 };
 
 use anyhow::{Context, Result};
-use apiserver::SharedSecrets;
 use client::events::EventNote;
 use futures_util::TryFutureExt;
 use machine::{
@@ -29,10 +32,16 @@ use machine::{
     sd_notify,
     updater::{Role, Updater},
 };
-use operations::snapshot::{Schedule, passphrase::Passphrase, store_version};
-use tokio::task::JoinSet;
+use operations::snapshot::store_version;
+use tokio::{task::JoinSet, time::timeout};
 
-use self::{address::Address, kubeconfig_copy::KubeconfigCopy, secrets::TokenFlags, uplink::Uplink};
+use self::{
+    address::Address,
+    kubeconfig_copy::KubeconfigCopy,
+    settings::Keeper,
+    setup::{Machine, Setup},
+    uplink::Uplink,
+};
 use crate::{
     cli::{
         flags::{self, ServerAction},
@@ -42,14 +51,16 @@ use crate::{
     },
     wiring::{
         agent,
-        config::{Config, DefaultAddress},
         control_plane::{ControlPlane, TokenDisplay},
-        credential::read_join_token,
+        credential::Credential,
         join,
         stop::{StopReason, wait_for_stop},
         vip,
     },
 };
+
+/// If no server responds to a new one for this long, it reports the mistakes in its own flags before it waits on.
+const VALIDATION_DELAY: Duration = Duration::from_secs(10);
 
 pub async fn run(flags: flags::Server, startup_events: Vec<EventNote>) -> Result<()> {
     match &flags.action {
@@ -84,137 +95,69 @@ pub async fn run(flags: flags::Server, startup_events: Vec<EventNote>) -> Result
     }
 }
 
-async fn serve(flags: flags::Server, startup_events: Vec<EventNote>, updater: &Arc<Updater>) -> Result<()> {
-    let schedules = flags.schedules.resolve(&flags)?;
-    let node = match flags.node().map_err(anyhow::Error::msg)? {
-        Some(node) => {
-            let config = agent::config(flags.data.data_dir.clone(), node)?;
-            Some(node::Config { startup_events: startup_events.clone(), ..config })
+async fn serve(mut flags: flags::Server, startup_events: Vec<EventNote>, updater: &Arc<Updater>) -> Result<()> {
+    let given = flags.cluster.given.take().context("give the server's flags directly after `minik8s server`")?;
+    let machine = Machine::new(flags, startup_events, updater)?;
+    reject_k3s_data_dir(&machine.data_dir)?;
+    store_version::check_format(&machine.data_dir)?;
+    let new_member = machine.check_identity()?;
+    let mut keeper = Keeper::new(&machine, given)?;
+    if let Some(credential) = &new_member {
+        tokio::select! {
+            inherited = inherit_settings(&machine, credential, &mut keeper) => inherited?,
+            shutdown = updater.shutdown_requested() => return Ok(shutdown?),
         }
-        None => None,
-    };
-    let (token, shared_secrets) = read_secrets(&flags)?;
-    let access = flags.access.resolve(&flags.data.data_dir).map_err(anyhow::Error::msg)?;
-    let access = flags.authentication.add_to(access);
-    let advertises_interface = flags.node.node_interface.is_some()
-        && flags.node.node_external_ip.is_none()
-        && flags.bind.ip().is_unspecified();
-    let interface_ips = node.as_ref().and_then(|node| node.node_ips).filter(|_| advertises_interface);
-    let passphrase = flags.snapshot_passphrase_file.as_deref().map(Passphrase::read).transpose()?;
-    // The way back must not need disk space, nor displace the snapshot from before the trial.
-    let skips_snapshot = flags.skip_upgrade_snapshot || updater.has_reverted();
-    let upgrade = store_version::Options { has_skip_flag: true, skips_snapshot, passphrase };
-    let mut config = Config {
-        cluster_name: "minik8s".to_owned(),
-        node: node.as_ref().map(|node| node.node_name.clone()),
-        access: apiserver::AccessControlFiles { shared_secrets, ..access },
-        profiles: flags.scheduling.profiles()?,
-        disabled: flags.components.disabled(&flags.controllers),
-        history: flags.history.options(),
-        controllers: flags.controllers,
-        data_dir: flags.data.data_dir,
-        bind: flags.bind,
-        advertise_address: flags.advertise_address.or(interface_ips.map(|ips| ips.first())),
-        default_address: DefaultAddress::Detect,
-        join: flags.join,
-        token,
-        etcd: flags.etcd_listen,
-        datastore: flags.datastore.resolve(flags.etcd_listen)?,
-        quota_bytes: flags.store_quota,
-        tls_sans: flags.tls_san,
-        networks: flags.networks,
-        encrypt: flags.encrypt.encrypt,
-        schedules,
-        is_development: false,
-        snapshots: (!flags.snapshot_interval.is_zero()).then_some(Schedule {
-            interval: flags.snapshot_interval,
-            keep: flags.snapshot_keep as usize,
-            passphrase: upgrade.passphrase.clone(),
-        }),
-    };
-    let node_addresses = node.iter().flat_map(|node| node.node_ips.into_iter().chain(node.external_ips));
-    config.tls_sans.extend(node_addresses.flat_map(|ips| ips.iter()).map(|ip| ip.to_string()));
-    reject_k3s_data_dir(&config.data_dir)?;
-    store_version::check_format(&config.data_dir)?;
-    let after_start = AfterStart {
-        updater: Arc::clone(updater),
-        node_name: config.node.clone(),
-        api_vip: flags.api_vip,
-        events: if node.is_none() { startup_events } else { Vec::new() },
-        kubeconfig_copy: KubeconfigCopy::from_flags(flags.kubeconfig)?,
-        ingress: ingress_class::Settings {
-            is_disabled: flags.disable_ingress,
-            default_certificate: flags.ingress_default_certificate,
-        },
-    };
-    config.resume_join()?;
-    if let Some(node) = node.as_ref().filter(|_| config.is_first_start()) {
-        node.validate()?;
     }
-    config.validate().await?;
-    if let Some(ips) = flags.api_vip {
-        vip::validate(ips, &config, node.as_ref()).await?;
-        config.tls_sans.extend(ips.iter().map(|ip| ip.to_string()));
+    let is_validated = keeper.validate_as_given().await?;
+    let mut rollback = machine.track_first_start()?;
+    let mut setup = keeper.prepare().await?;
+    if !is_validated {
+        setup.validate().await?;
     }
-    store_version::prepare(&config.data_dir, config.datastore.as_ref(), &upgrade, terminal()).await?;
-    let mut rollback = config.track_first_start(node.as_ref())?;
-    // Keep one signal listener across restarts, so that no signal is lost.
-    let mut shutdown = pin!(updater.shutdown_requested().map_err(anyhow::Error::from));
+    store_version::prepare(&machine.data_dir, setup.config.datastore.as_ref(), &setup.upgrade, terminal()).await?;
     loop {
         // An existing server must start even if its node cannot. A new one is checked first: a member that joins and
         // then exits can cost the cluster its quorum.
-        if let Some(node) = node.as_ref().filter(|_| config.is_first_start()) {
-            agent::check(node, config.bind, &config.networks).await?;
+        if let Some(node) = setup.node.as_ref().filter(|_| machine.is_first_start()) {
+            agent::check(node, setup.config.bind, &setup.config.networks).await?;
         }
-        let url = match run_server(config.clone(), node.clone(), &after_start, shutdown.as_mut(), &mut rollback).await?
-        {
-            StopReason::Signal => return Ok(()),
-            StopReason::IpChanged(new_ip) => {
-                agent::report_ip_change(new_ip);
-                continue;
+        match run_server(setup, &mut keeper, &mut rollback).await {
+            Ok(StopReason::Signal) => return Ok(()),
+            Ok(StopReason::IpChanged(new_ip)) => agent::report_ip_change(new_ip),
+            Ok(StopReason::SettingsChanged) => {}
+            Ok(StopReason::Superseded(url)) => prepare_rejoin(&machine.data_dir, &url)?,
+            Err(error) => keeper.fall_back(error)?,
+        }
+        // It falls back at most once.
+        setup = loop {
+            match keeper.prepare().await {
+                Ok(setup) => break setup,
+                Err(error) => keeper.fall_back(error)?,
             }
-            StopReason::Superseded(url) => url,
         };
-        tracing::warn!(url, "rejoining the cluster as a new member");
-        // Persist the intent first: after a crash from here on, the next start must not bootstrap a new cluster.
-        join::record_rejoin(&config.data_dir, &url)?;
-        let backup_dir = store::set_aside(&store_dir(&config.data_dir)).context("move the old store aside")?;
-        tracing::warn!(path = %backup_dir.display(), "kept the old store as a backup");
-        config.resume_join()?;
     }
 }
 
-fn read_secrets(flags: &flags::Server) -> Result<(Option<String>, SharedSecrets)> {
-    let token = read_token(flags)?;
-    let is_joining = !flags.join.is_empty() && !join::keeps_agent_token(&flags.data.data_dir, token.as_deref());
-    let tokens = TokenFlags {
-        token,
-        agent_token: flags.agent_token.read()?,
-        cluster_init: flags.cluster_init,
-        is_joining,
+/// Gets the cluster's settings before the join, because they decide this server's address, and whether it can run.
+async fn inherit_settings(machine: &Machine, credential: &Credential, keeper: &mut Keeper<'_>) -> Result<()> {
+    let mut fetch = pin!(join::fetch_settings(&machine.join, credential, &machine.data_dir));
+    let export = match timeout(VALIDATION_DELAY, &mut fetch).await {
+        Ok(export) => export?,
+        Err(_) => {
+            keeper.validate_as_given().await?;
+            fetch.await?
+        }
     };
-    let weak_flags = tokens.weak_flags();
-    // If the file is unreadable, the API server fails to start and reports why.
-    let secrets = tokens.resolve(&std::fs::read_to_string(flags.data.data_dir.join("token")).unwrap_or_default())?;
-    for flag in weak_flags {
-        tracing::warn!(
-            "{flag} is short, and any client that reaches this server can try to guess it offline; generate one with `openssl rand -hex 16`"
-        );
-    }
-    Ok(secrets)
+    export.map_or(Ok(()), |export| keeper.inherit(export))
 }
 
-/// A member whose token file has become unusable falls back to the server token that it received when it joined.
-fn read_token(flags: &flags::Server) -> Result<Option<String>> {
-    if flags.join.is_empty() {
-        // The token sets who may join, so ignoring it could leave a revoked one valid.
-        return flags.token_file.read_or(flags.token.clone());
-    }
-    let data_dir = &flags.data.data_dir;
-    let is_member = store::store_exists(&store_dir(data_dir));
-    let stored = std::fs::read_to_string(data_dir.join("server-token")).ok().filter(|_| is_member);
-    let given = read_join_token(&flags.token_file, flags.token.clone(), stored.is_some())?;
-    Ok(given.or(stored))
+fn prepare_rejoin(data_dir: &Path, url: &str) -> Result<()> {
+    tracing::warn!(url, "rejoining the cluster as a new member");
+    // Persist the intent first: after a crash from here on, the next start must not bootstrap a new cluster.
+    join::record_rejoin(data_dir, url)?;
+    let backup_dir = store::set_aside(&store_dir(data_dir)).context("move the old store aside")?;
+    tracing::warn!(path = %backup_dir.display(), "kept the old store as a backup");
+    Ok(())
 }
 
 /// The settings that take effect through a running API server.
@@ -245,23 +188,18 @@ impl AfterStart {
 }
 
 /// Runs the server until it is stopped or must restart.
-async fn run_server(
-    mut config: Config,
-    node: Option<node::Config>,
-    after_start: &AfterStart,
-    mut shutdown: Pin<&mut impl Future<Output = Result<()>>>,
-    rollback: &mut Rollback,
-) -> Result<StopReason> {
+async fn run_server(setup: Setup, keeper: &mut Keeper<'_>, rollback: &mut Rollback) -> Result<StopReason> {
+    let Setup { mut config, node, after_start, .. } = setup;
     let data_dir = config.data_dir.clone();
-    let disabled = config.disabled.on_nodes();
-    let disable_flags = if node.is_some() { disabled.flags() } else { join::flags_without_node(disabled) };
-    let network_flags = config.networks.non_default_flags() + &disable_flags;
+    // The updater's listener outlasts each run, so no signal is lost between two.
+    let mut shutdown = pin!(after_start.updater.shutdown_requested().map_err(anyhow::Error::from));
     let is_token_new = !data_dir.join("token").exists();
     let address = Address::choose(&mut config, node.as_ref());
     let uplink = Uplink::observe(&config, node.as_ref());
     // Startup can block for a long time while the other servers are down.
     let started = tokio::select! {
         started = ControlPlane::start(config, rollback) => started,
+        never = keeper.answer_gate() => match never {},
         error = uplink.start_stalled() => {
             rollback.commit();
             return Err(error);
@@ -276,6 +214,7 @@ async fn run_server(
         Ok(control_plane) => control_plane,
         Err(error) => match error.downcast_ref() {
             Some(apiserver::Error::Superseded { url }) => return Ok(StopReason::Superseded(url.clone())),
+            Some(apiserver::Error::OtherSettings) => return Ok(StopReason::SettingsChanged),
             _ => return Err(error),
         },
     };
@@ -288,6 +227,8 @@ async fn run_server(
     }
     let join_url = control_plane.server.join_url();
     vip::record_url(&data_dir, api_vip.is_some().then_some(join_url.as_str()));
+    let settings_store = control_plane.server.settings_store();
+    keeper.settle(&settings_store).await;
     let mut tasks = after_start.apply(&control_plane);
     let copy = after_start.kubeconfig_copy.as_ref().map(|copy| copy.path.clone());
     outln!("kubeconfig: {}", copy.unwrap_or_else(|| control_plane.server.kubeconfig_path()).display());
@@ -297,15 +238,19 @@ async fn run_server(
     outln!("{}", control_plane.join_instructions(token_display, &data_dir));
     let command = if node.is_some() { SERVER_WITH_NODE } else { "minik8s server" };
     let datastore_flags = if control_plane.store.datastore().is_some() { " DATASTORE-FLAGS" } else { "" };
-    let command = format!("{command}{datastore_flags}{network_flags}{}", vip::flag(after_start.api_vip));
+    let command = format!("{command}{datastore_flags}");
     outln!("add a server:  {}", join::command(&command, &join_url, &join::token_file(&data_dir)));
     sd_notify::ready();
+    let settings_changed = keeper.run(settings_store);
     let result = match node {
-        Some(node) => run_with_node(&mut control_plane, node, uplink, &after_start.updater, shutdown).await,
+        Some(node) => {
+            run_with_node(&mut control_plane, node, uplink, &after_start.updater, shutdown, settings_changed).await
+        }
         None => {
             outln!("{NO_NODE_HINT}");
             tokio::select! {
                 result = wait_for_stop(&mut control_plane, shutdown) => result,
+                result = settings_changed => result,
                 new_ip = uplink.improved() => Ok(StopReason::IpChanged(new_ip)),
             }
         }
@@ -325,6 +270,7 @@ async fn run_with_node(
     uplink: Uplink,
     updater: &Updater,
     shutdown: Pin<&mut impl Future<Output = Result<()>>>,
+    settings_changed: impl Future<Output = Result<StopReason>>,
 ) -> Result<StopReason> {
     let node = agent::embedded_config(&control_plane.server, uplink.adapt(node));
     let advertised = control_plane.server.advertised_address();
@@ -335,6 +281,7 @@ async fn run_with_node(
     let mut end = pin!(async {
         tokio::select! {
             result = wait_for_stop(control_plane, shutdown) => result,
+            result = settings_changed => result,
             new_ip = uplink.improved() => Ok(StopReason::IpChanged(new_ip)),
             new_ip = uplink.lost(advertised, &store) => Ok(StopReason::IpChanged(new_ip)),
         }

@@ -3,6 +3,7 @@
 use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
+    sync::Arc,
 };
 
 use anyhow::{Context, Result};
@@ -48,6 +49,8 @@ pub struct Config {
     pub schedules: Vec<backup::schedule::Schedule>,
     /// Of `minik8s dev` or envtest, whose claims need no backup.
     pub is_development: bool,
+    /// `None` if the cluster keeps no settings.
+    pub settings: Option<Arc<dyn apiserver::SettingsHandler>>,
 }
 
 /// The address that a server advertises if neither `advertise_address` nor `bind` names one.
@@ -72,8 +75,7 @@ impl DefaultAddress {
 impl Config {
     /// Validates the flags, the files that they name, the data directory, and at a first start the port.
     pub async fn validate(&self) -> Result<()> {
-        self.controllers.validate().map_err(anyhow::Error::msg).context("--controllers")?;
-        self.controllers.acme.config()?;
+        self.validate_controllers()?;
         identity::check(&self.data_dir, !self.join.is_empty())?;
         let mut settings = self.api_server()?;
         self.take_server_token(&mut settings)?;
@@ -84,6 +86,17 @@ impl Config {
             settings.check_port().await?;
         }
         Ok(())
+    }
+
+    /// Like [`Config::validate`], for the settings of the cluster alone, also while the server runs.
+    pub fn validate_settings(&self) -> Result<()> {
+        self.validate_controllers()?;
+        Ok(apiserver::Config { token: None, ..self.api_server()? }.validate()?)
+    }
+
+    fn validate_controllers(&self) -> Result<()> {
+        self.controllers.validate().map_err(anyhow::Error::msg).context("--controllers")?;
+        self.controllers.acme.config().map(drop)
     }
 
     /// Begins to track what a first start creates. Tracks nothing for an existing server.

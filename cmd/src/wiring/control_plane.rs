@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use api::cluster_api::JoinSettings;
 use apiserver::{Service, Standalone};
 use client::{Client, Watchdog};
 use machine::{data_dir::store_dir, next_start::NextStart, rollback::Rollback};
@@ -78,6 +79,9 @@ impl ControlPlane {
             let mut join_request = apiserver::server_join_request(&settings);
             join_request.node = config.node;
             join_request.memory_bytes = quota.memory_bytes();
+            if join::pending_rejoin(&config.data_dir)?.is_some() {
+                join_request.settings = JoinSettings::Kept;
+            }
             if let Some(datastore) = &config.datastore {
                 join_request.datastore = Some(store::external::cluster_id(datastore).await?);
             }
@@ -233,6 +237,7 @@ impl Config {
             access: self.access.clone(),
             disabled: self.disabled,
             is_development: self.is_development,
+            settings: self.settings.clone(),
             node_monitor_grace: controllers::NODE_MONITOR_GRACE,
             peers: Arc::default(),
             etcd_urls: Vec::new(),
@@ -390,6 +395,7 @@ mod tests {
             datastore: None,
             schedules: Vec::new(),
             is_development: false,
+            settings: None,
         }
     }
 

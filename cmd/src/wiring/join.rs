@@ -8,14 +8,16 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use api::{
     cluster_api::{ServerJoinRequest, ServerJoinResponse, paths},
     components::{Component, Disabled},
 };
 use apiserver::save_join_response;
+use cluster_settings::local::Export;
 use machine::data_dir::store_dir;
 use node::registration::bootstrap::{JoinFailure, Token, ca_hash, post_with_token};
+use serde::Serialize;
 use utils::AtomicFile;
 
 use super::credential::Credential;
@@ -143,15 +145,37 @@ pub async fn join(
     store_dir: &Path,
     join_request: ServerJoinRequest,
 ) -> Result<()> {
+    let response = post(servers, credential, data_dir, paths::SERVERS, &join_request).await?;
+    let response = response.map_err(anyhow::Error::msg)?;
+    let join_response: ServerJoinResponse = serde_json::from_str(&response).context("decode the join response")?;
+    let id = save_join_response(data_dir, &join_response).map_err(anyhow::Error::msg)?;
+    // This comes last, because a store marks the server as joined.
+    store::prepare_join(store_dir, id).context("initialize the store of the joining server")
+}
+
+/// Returns the cluster's settings. `None` if the server keeps none, or refuses this one, which the join then reports.
+pub async fn fetch_settings(servers: &[String], credential: &Credential, data_dir: &Path) -> Result<Option<Export>> {
+    let response = post(servers, credential, data_dir, paths::SERVER_SETTINGS, &()).await?;
+    response.ok().map(|text| serde_json::from_str(&text).context("decode the cluster's settings")).transpose()
+}
+
+/// Retries until a server responds. The inner error is its refusal.
+async fn post(
+    servers: &[String],
+    credential: &Credential,
+    data_dir: &Path,
+    path: &str,
+    body: &impl Serialize,
+) -> Result<Result<String, String>> {
     let trusted_ca_hash = stored_ca(data_dir)?.as_deref().and_then(ca_hash);
     let token = Token::parse(&credential.resolve(servers, trusted_ca_hash).await?)?;
     let mut last_reported = String::new();
-    let response = 'joined: loop {
+    loop {
         for server in servers {
-            match post_with_token(server.trim_end_matches('/'), &token, paths::SERVERS, &join_request).await {
-                Ok(response) => break 'joined response,
-                Err(JoinFailure::Fatal(error)) => bail!("join {server}: {error}"),
-                Err(JoinFailure::WrongCluster(reason)) => bail!("join {server}: {reason}"),
+            match post_with_token(server.trim_end_matches('/'), &token, path, body).await {
+                Ok(response) => return Ok(Ok(response)),
+                Err(JoinFailure::Fatal(error)) => return Ok(Err(format!("join {server}: {error}"))),
+                Err(JoinFailure::WrongCluster(reason)) => return Ok(Err(format!("join {server}: {reason}"))),
                 // Log an error only if it differs from the previous one.
                 Err(JoinFailure::Retryable(reason) | JoinFailure::NameInUse(reason)) if reason != last_reported => {
                     tracing::warn!(server, reason, "failed to join the cluster; retrying");
@@ -161,11 +185,7 @@ pub async fn join(
             }
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
-    };
-    let join_response: ServerJoinResponse = serde_json::from_str(&response).context("decode the join response")?;
-    let id = save_join_response(data_dir, &join_response).map_err(anyhow::Error::msg)?;
-    // This comes last, because a store marks the server as joined.
-    store::prepare_join(store_dir, id).context("initialize the store of the joining server")
+    }
 }
 
 #[cfg(test)]

@@ -14,6 +14,8 @@ pub enum StopReason {
     Superseded(String),
     /// The machine's IP address changed to this one.
     IpChanged(IpAddr),
+    /// The server must start again with other settings of the cluster.
+    SettingsChanged,
 }
 
 /// Waits until the server must stop.

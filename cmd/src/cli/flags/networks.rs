@@ -54,7 +54,7 @@ const DEFAULT_SERVICE_CIDR: &str = "10.96.0.0/16";
 const DEFAULT_CLUSTER_DNS: &str = "10.96.0.10";
 
 impl Networks {
-    /// Formats the non-default network flags, which an additional server must be started with too. Each has a
+    /// Formats the non-default network flags, for a server that joins a cluster which keeps no settings yet. Each has a
     /// leading space.
     pub fn non_default_flags(&self) -> String {
         let mut defaults =
@@ -87,6 +87,13 @@ impl Networks {
             }
         }
         Ok(Pool { ranges: self.load_balancer_pool.clone() })
+    }
+
+    /// Returns the default of `--cluster-dns` with this `--service-cidr`, or with its default.
+    pub fn default_dns(service_cidr: Option<&str>) -> Option<IpAddr> {
+        let services = service_cidr.unwrap_or(DEFAULT_SERVICE_CIDR).parse::<Dual<Cidr>>().ok()?.first();
+        let dns: IpAddr = DEFAULT_CLUSTER_DNS.parse().ok()?;
+        if services.contains(dns) { Some(dns) } else { services.nth(10) }
     }
 
     /// Moves the DNS address to the tenth address of the primary Service CIDR, unless it is already within that CIDR.

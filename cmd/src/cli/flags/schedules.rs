@@ -17,6 +17,7 @@ use operations::{
     s3::S3Settings,
     snapshot::{passphrase::Passphrase, s3::Destination},
 };
+use reporting::one_line;
 
 use super::{
     Server,
@@ -103,6 +104,13 @@ pub struct Schedules {
     etcd_s3_session_token: Option<String>,
 }
 
+#[derive(Default)]
+pub struct ResolvedSchedules {
+    pub schedules: Vec<Schedule>,
+    /// Why others are left to the other servers.
+    pub problems: Vec<String>,
+}
+
 impl Schedules {
     /// The values that the server must hide from its command line.
     pub fn secrets(&self) -> impl Iterator<Item = &str> {
@@ -110,9 +118,22 @@ impl Schedules {
     }
 
     /// Validates the flags and their files. Sends no request, because a server must start while its bucket is down.
-    pub fn resolve(&self, server: &Server) -> Result<Vec<Schedule>> {
-        let backups = self.backups().context("--backup-repository")?;
-        Ok(backups.into_iter().chain(self.snapshots(server).context("--etcd-s3")?).collect())
+    pub fn resolve(&self, server: &Server) -> Result<ResolvedSchedules> {
+        let is_inherited = server.cluster.is_inherited("backup-repository");
+        let backups = self.backups().map(|schedule| schedule.map(|schedule| schedule.inherited(is_inherited)));
+        let mut resolved = ResolvedSchedules::default();
+        for (schedule, prefixes) in [
+            (backups.context("--backup-repository"), ["backup-", "s3-"].as_slice()),
+            (self.snapshots(server).context("--etcd-s3"), ["etcd-s3", "s3-", "snapshot-"].as_slice()),
+        ] {
+            match schedule {
+                Ok(schedule) => resolved.schedules.extend(schedule),
+                Err(error) if server.cluster.tries(prefixes) => return Err(error),
+                // For example, only another server has S3 keys in its environment.
+                Err(error) => resolved.problems.push(format!("it takes no part in a schedule: {}", one_line(&error))),
+            }
+        }
+        Ok(resolved)
     }
 
     /// Returns the passphrase file, if the server backs up to `repository`.

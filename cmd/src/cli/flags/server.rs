@@ -15,6 +15,7 @@ use super::{
     Controllers, DataDir, EtcdListen, LocalCluster, Networks, Node,
     values::{duration, etcd_listen, file_mode, mebibytes, quota_size, tls_san_value, unicast_ip},
 };
+use crate::cli::parse::overlay::Overlay;
 
 /// Reads the token from a file. On the command line, other users can see it until the process has overwritten it.
 #[derive(Args, Debug)]
@@ -169,6 +170,8 @@ pub struct Server {
     /// IDs of the flags set on the command line or in the config file.
     #[arg(skip)]
     pub explicit_flags: Vec<String>,
+    #[arg(skip)]
+    pub cluster: Overlay,
     #[command(flatten)]
     pub node: Node,
     #[command(flatten)]
@@ -182,9 +185,11 @@ impl Server {
             return Ok(Some(self.node.clone()));
         }
         // Environment variables are ignored here: they may be meant for an agent.
-        // `--run-dir` is harmless without a node, and existing server configurations contain it.
+        // `--run-dir` is harmless without a node, and existing server configurations contain it. `--registries` is the
+        // cluster's.
+        let needs_node = |flag: &&clap::Arg| !["run_dir", "registries"].contains(&flag.get_id().as_str());
         let node_flags = Node::augment_args(clap::Command::new("node"));
-        let mut node_flags = node_flags.get_arguments().filter(|flag| flag.get_id() != "run_dir");
+        let mut node_flags = node_flags.get_arguments().filter(needs_node);
         match node_flags.find(|flag| self.explicit_flags.iter().any(|id| flag.get_id() == id.as_str())) {
             Some(flag) => {
                 let flag = flag.get_long().unwrap_or_default();

@@ -7,6 +7,7 @@ use clap::{Args, Command, error::ErrorKind, parser::ValueSource};
 
 use super::{
     config_file::ConfigFiles,
+    overlay,
     schema::Schema,
     setting::{Report, Setting},
 };
@@ -38,7 +39,7 @@ pub fn complete(args: &[OsString], config: &Path, report: &mut Report) -> Result
     }
     let schema = Schema::of("server");
     // Problems in the files are for the server to report.
-    let settings = files.settings(&schema, &mut Report::default());
+    let settings = overlay::effective(&schema, files.settings(&schema, &mut Report::default()));
     let own = settings.get("backup-repository").and_then(|setting| setting.texts().pop());
     let is_wanted = |own: &String| {
         given.get_one::<Location>("repository").is_none_or(|wanted| own.parse::<Location>().as_ref() == Ok(wanted))

@@ -11,6 +11,8 @@ const MAX_LISTED_PROBLEMS: usize = 30;
 /// Where a setting was given, in rising order of precedence.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
+    /// A server's copy of the cluster's settings.
+    Cluster,
     K3sVariable,
     /// `index` is the position among the config file and its drop-ins.
     File {
@@ -38,7 +40,7 @@ pub struct Setting {
 }
 
 /// Settings with distinct names.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Settings(pub Vec<Setting>);
 
 impl Settings {

@@ -3,7 +3,11 @@
 use std::{collections::BTreeMap, ffi::OsStr, path::Path};
 
 use clap::builder::ValueParser;
-use cluster_settings::table::{self, Content, Kind};
+use cluster_settings::{
+    Value,
+    table::{self, Content, Kind},
+    values,
+};
 
 use super::{
     command_line,
@@ -66,7 +70,7 @@ pub fn from_pairs(pairs: &[String]) -> Result<Texts, clap::Error> {
 }
 
 /// Spells the arguments of a flag in the one way by which values are compared. Returns `None` for the default.
-pub fn canonical(schema: &Schema, name: &str, texts: &[String]) -> Option<Vec<String>> {
+pub(super) fn canonical(schema: &Schema, name: &str, texts: &[String]) -> Option<Vec<String>> {
     let flag = schema.own_flag(name)?;
     let is_switch = !flag.get_action().takes_values();
     let is_boolean = is_switch || flag.get_value_parser().type_id() == ValueParser::bool().type_id();
@@ -87,6 +91,20 @@ pub fn canonical(schema: &Schema, name: &str, texts: &[String]) -> Option<Vec<St
     }
     let is_default = items.is_empty() || items == defaults && !WITHOUT_FIXED_DEFAULT.contains(&name);
     (!is_default).then_some(items)
+}
+
+/// Like [`canonical`], for a value that a client has sent.
+pub fn normalize(name: &str, value: Value) -> Result<Option<Value>, String> {
+    if table::format(name).is_some() {
+        return Ok(Some(value));
+    }
+    let schema = Schema::of("server");
+    match canonical(&schema, name, &value.texts) {
+        Some(texts) if schema.takes_value(name) == Some(false) && texts != ["true"] => {
+            Err(format!("{name}: expected true or false"))
+        }
+        texts => Ok(texts.map(values::of_texts)),
+    }
 }
 
 fn to_texts(schema: &Schema, mut given: Settings, mut report: Report) -> Result<Texts, clap::Error> {

@@ -131,6 +131,7 @@ fn config(mut flags: Flags, storage: &Storage, controllers: Controllers) -> Resu
         datastore: None,
         schedules: Vec::new(),
         is_development: true,
+        settings: None,
         history: Default::default(),
         controllers,
         data_dir,
