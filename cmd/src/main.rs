@@ -73,7 +73,8 @@ fn main() -> ExitCode {
         return exit_code(node::dns_standby::main(args).map(|()| ExitCode::SUCCESS).map_err(Into::into));
     }
     if subcommand == updater::config_check::SUBCOMMAND {
-        return exit_code(block_on(async { commands::upgrade_check::run() }));
+        let mode = args.next();
+        return exit_code(block_on(async { commands::upgrade_check::run(mode) }));
     }
     updater::process::save_arguments();
     reset_sigchld();

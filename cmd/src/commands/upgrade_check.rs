@@ -1,6 +1,8 @@
 //! `minik8s upgrade-check`: reads the configuration of a running server or agent as its next start would, and
 //! checks that this binary can take over its pods.
 
+mod rollback;
+
 use std::{
     ffi::OsString,
     os::unix::process::parent_id,
@@ -18,13 +20,17 @@ use crate::{
     cli::{
         flags::{self, Command},
         output::errln,
-        parse,
+        parse::{self, overlay},
     },
     wiring::agent,
 };
 
-pub fn run() -> Result<ExitCode> {
-    let Err(error) = check(&config_check::read_arguments()?) else { return Ok(ExitCode::SUCCESS) };
+/// `mode` is the argument after the subcommand.
+pub fn run(mode: Option<OsString>) -> Result<ExitCode> {
+    let args = config_check::read_arguments()?;
+    let is_rollback = mode.is_some_and(|mode| mode == config_check::ROLLBACK_MODE);
+    let checked = if is_rollback { check_rollback(&args) } else { check(&args) };
+    let Err(error) = checked else { return Ok(ExitCode::SUCCESS) };
     errln!("{}", one_line(&error));
     Ok(ExitCode::from(config_check::REFUSAL_CODE))
 }
@@ -40,8 +46,19 @@ fn check(args: &[OsString]) -> Result<()> {
     }
 }
 
+/// Whether the flags are valid is for the other release to say.
+fn check_rollback(args: &[OsString]) -> Result<()> {
+    match parse::parse_quietly(args) {
+        Ok(Command::Server(flags)) => rollback::check(&flags),
+        _ => Ok(()),
+    }
+}
+
 fn check_server(flags: flags::Server) -> Result<()> {
     Keys::load(&flags.upgrade.release_key)?;
+    if let Some(given) = &flags.cluster.given {
+        given.check_new_files(&overlay::read_local(&flags.data.data_dir)?).map_err(anyhow::Error::msg)?;
+    }
     flags.schedules.resolve(&flags)?;
     if let Some(node) = flags.node().map_err(anyhow::Error::msg)? {
         check_node(flags.data.data_dir.clone(), node)?;

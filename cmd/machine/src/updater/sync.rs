@@ -148,6 +148,7 @@ impl SyncLoop {
         if order.key.action != Action::RollBack {
             config_check::run(process::RUNNING_BINARY.as_ref()).await.context("it would not start again")?;
         }
+        config_check::check_rollback(&binaries.path(&digest)).await?;
         config_check::run(&binaries.path(&digest)).await.context("the other release refuses its configuration")?;
         if order.key.action == Action::Stage {
             return Ok(Completion::Staged);
