@@ -3,8 +3,13 @@
 use std::{path::Path, sync::Arc};
 
 use anyhow::Result;
+use cluster_settings::table::BACKUP_PASSPHRASE;
 use machine::{install::files, paths::DEFAULT_CONFIG};
-use operations::backup::{delete, passphrase, repository::RepositoryConfig};
+use operations::backup::{
+    delete,
+    passphrase::{self, ScheduleSource},
+    repository::RepositoryConfig,
+};
 use serde_json::json;
 use tokio::runtime::Handle;
 use utils::text::count;
@@ -64,13 +69,20 @@ pub fn change_passphrase(ChangePassphrase { repository, new_passphrase_file, out
     let config = RepositoryConfig::from(repository);
     // The settings may all be in drop-ins.
     let text = files::read(DEFAULT_CONFIG).ok().flatten().unwrap_or_default();
-    let schedule_file = match parse_config("server", Path::new(DEFAULT_CONFIG), &text) {
-        Ok(Command::Server(server)) => server.schedules.passphrase_file_for(&config.location).map(Path::to_owned),
+    let schedule = match parse_config("server", Path::new(DEFAULT_CONFIG), &text) {
+        Ok(Command::Server(server)) => server.schedules.passphrase_file_for(&config.location).map(|file| {
+            if server.cluster.is_inherited(BACKUP_PASSPHRASE) {
+                ScheduleSource::Cluster { data_dir: server.data.data_dir.clone() }
+            } else {
+                ScheduleSource::File(file.to_owned())
+            }
+        }),
         _ => None,
     };
-    passphrase::change(&config, &new_passphrase_file, schedule_file.as_deref(), terminal())?;
+    passphrase::change(&config, &new_passphrase_file, schedule.as_ref(), terminal())?;
     outln!("changed the passphrase: keep a copy of the new one outside the cluster");
-    let servers = if schedule_file.is_some() { "each other server" } else { "each server" };
-    outln!("on {servers} that backs up to this repository, write it to the --backup-passphrase-file now");
+    if schedule.is_none() {
+        outln!("if a cluster backs up to this repository, run now:  minik8s settings set {BACKUP_PASSPHRASE}=FILE");
+    }
     change.finish(true, json!({}))
 }
