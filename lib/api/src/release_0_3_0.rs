@@ -6,7 +6,7 @@
 //! | where | because 0.3.0 |
 //! |---|---|
 //! | `api`: `ClusterStatus::quota`; `store`, `apiserver`: a member's `memory_bytes` | omits them |
-//! | `api`: `JoinSettings::Own`; `apiserver`: `SettingsHandler::beyond_old_servers` | keeps no settings in the cluster |
+//! | `api`: `JoinSettings::Own`; `apiserver`: `beyond_old_servers` | keeps no settings in the cluster |
 //! | `machine`: `config_check::check_rollback`; `minik8s`: `upgrade_check::rollback` | reads only its config files |
 //! | `apiserver`: `storage::quota::baseline` | grows the store without updating the baselines |
 //! | `apiserver`: `cluster::snapshot::archive` | rejects an archive with an entry for its format |
