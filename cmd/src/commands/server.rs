@@ -110,6 +110,16 @@ async fn serve(mut flags: flags::Server, startup_events: Vec<EventNote>, updater
     }
     let is_validated = keeper.validate_as_given().await?;
     let mut rollback = machine.track_first_start()?;
+    run_until_shutdown(&machine, keeper, is_validated, &mut rollback).await
+}
+
+/// Runs the server again after each restart. `keeper` ends before `rollback`, which removes no lock that is held.
+async fn run_until_shutdown(
+    machine: &Machine,
+    mut keeper: Keeper<'_>,
+    is_validated: bool,
+    rollback: &mut Rollback,
+) -> Result<()> {
     let mut setup = keeper.prepare().await?;
     if !is_validated {
         setup.validate().await?;
@@ -121,7 +131,7 @@ async fn serve(mut flags: flags::Server, startup_events: Vec<EventNote>, updater
         if let Some(node) = setup.node.as_ref().filter(|_| machine.is_first_start()) {
             agent::check(node, setup.config.bind, &setup.config.networks).await?;
         }
-        match run_server(setup, &mut keeper, &mut rollback).await {
+        match run_server(setup, &mut keeper, rollback).await {
             Ok(StopReason::Signal) => return Ok(()),
             Ok(StopReason::IpChanged(new_ip)) => agent::report_ip_change(new_ip),
             Ok(StopReason::SettingsChanged) => {}
