@@ -23,6 +23,7 @@ mod aggregation;
 mod apply;
 mod audit_log;
 mod certificates;
+mod cluster_settings;
 mod conversion;
 mod crd;
 mod deletes;
