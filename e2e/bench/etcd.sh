@@ -178,9 +178,9 @@ table() {
 }
 
 declare -A address
-host_up etcd1 10.80.0.1; host_up etcd2 10.80.0.2; host_up etcd3 10.80.0.3; host_up m8s1 10.80.0.11; host_up m8s2 10.80.0.12; host_up m8s3 10.80.0.13
 for i in 1 2 3; do address[etcd$i]=10.80.0.$i; address[m8s$i]=10.80.0.1$i; done
-cert server /CN=etcd IP:127.0.0.1; cert client /CN=client
+for h in "${!address[@]}"; do add_netns "$h" "${address[$h]}"; done
+issue_certificate "$dir/pki" server /CN=etcd IP:127.0.0.1; issue_certificate "$dir/pki" client /CN=client
 syncs="$(disk) $(disk) $(disk)"
 for phase in $phases; do
   for ((round = 1; round <= rounds; round++)); do

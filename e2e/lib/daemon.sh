@@ -3,6 +3,8 @@
 
 # Far more than an idle machine needs, so that a busy one does not fail the run.
 START_TIMEOUT_SECONDS=300
+# A script that reports how long a start took sets a shorter interval.
+START_POLL_SECONDS=0.2
 
 # Waits until the latest background job is ready. Ends the script, with the end of the log, if the job exits first.
 wait_for_daemon() { # LOG CONDITION...
@@ -13,6 +15,6 @@ wait_for_daemon() { # LOG CONDITION...
       tail -n 20 "$1" >&2
       exit 1
     fi
-    sleep 0.2
+    sleep "$START_POLL_SECONDS"
   done
 }

@@ -2,7 +2,7 @@
 # Network namespaces on one bridge, `switch`, in a /24 whose router has the address 254. The bridge is in the caller's
 # network namespace, or in the one that SWITCH_NETNS names.
 
-create_switch() { # ROUTER-ADDRESS
+create_switch() { # ADDRESS
   switch_ip link set lo up
   # Without a MAC address of its own, a bridge changes it as ports come and go.
   switch_ip link add switch address "$(mac_address "$1")" up type bridge

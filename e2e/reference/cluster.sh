@@ -11,17 +11,21 @@
 #
 # ORACLE (default target/e2e/reference) holds the programs in bin/, and the state, logs and pid files in run/.
 set -euo pipefail
-home=${ORACLE:-$(realpath -m "$(dirname "$0")/../../target/e2e/reference")}
+here=$(dirname "$(realpath "$0")")
+. "$here/../lib/daemon.sh"
+. "$here/../lib/network.sh"
+. "$here/../lib/pki.sh"
+
+home=${ORACLE:-$(realpath -m "$here/../../target/e2e/reference")}
 bin=$home/bin run=$home/run pki=$home/run/pki
 
 # The scripts in ../bench and ../differential enter the namespace by its default name.
 readonly NETNS=${ORACLE_NETNS:-oracle}
 readonly NODE_IP=${ORACLE_NODE_IP:-10.99.0.1}
-# Far more than an idle machine needs, so that a busy one does not fail the run.
-readonly START_TIMEOUT_SECONDS=300
+SWITCH_NETNS=$NETNS
+START_POLL_SECONDS=0.05
 # `ip netns exec` would hide the cgroup mounts.
 ENTER=(nsenter "--net=/var/run/netns/$NETNS")
-readonly EC_KEY=(-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes)
 # The kubelet sets these for the whole machine, which would then reboot after a kernel oops.
 readonly KUBELET_SYSCTLS=(vm/{overcommit_memory,panic_on_oom} kernel/{panic,panic_on_oops}
   kernel/keys/root_max{keys,bytes})
@@ -44,43 +48,22 @@ start() { # NAME COMMAND...
 }
 
 wait_for() { # NAME CONDITION...
-  local deadline=$((SECONDS + START_TIMEOUT_SECONDS))
-  until "${@:2}" >/dev/null 2>&1; do
-    if [ $SECONDS -ge $deadline ] || ! kill -0 "$(<"$run/$1.pid")" 2>/dev/null; then
-      echo "$1 did not become ready; its log ends with:" >&2
-      tail -n 20 "$run/$1.log" >&2
-      exit 1
-    fi
-    sleep 0.05
-  done
+  wait_for_daemon "$run/$1.log" "${@:2}"
 }
 
 # Issues a certificate, and writes a kubeconfig that uses it.
 issue() { # NAME SUBJECT [ALTERNATIVE NAMES]
-  openssl req "${EC_KEY[@]}" -keyout "$pki/$1.key" -out "$pki/$1.csr" -subj "$2" 2>/dev/null
-  openssl x509 -req -in "$pki/$1.csr" -CA "$pki/ca.crt" -CAkey "$pki/ca.key" -CAcreateserial -out "$pki/$1.crt" -days 3650 \
-    -extfile <(printf 'subjectAltName=%s\nextendedKeyUsage=serverAuth,clientAuth' "${3:-DNS:localhost}") 2>/dev/null
-  cat >"$run/$1.kubeconfig" <<YAML
-apiVersion: v1
-kind: Config
-clusters: [{name: c, cluster: {server: "https://127.0.0.1:6443", certificate-authority: $pki/ca.crt}}]
-users: [{name: u, user: {client-certificate: $pki/$1.crt, client-key: $pki/$1.key}}]
-contexts: [{name: c, context: {cluster: c, user: u}}]
-current-context: c
-YAML
+  issue_certificate "$pki" "$@"
+  certificate_kubeconfig "$pki" "$1" https://127.0.0.1:6443 >"$run/$1.kubeconfig"
 }
 
 create_network() {
   ip netns add "$NETNS"
-  ip -n "$NETNS" link set lo up
-  ip -n "$NETNS" link add node0 up type bridge
-  ip -n "$NETNS" addr add "$NODE_IP"/24 dev node0
-  ip -n "$NETNS" route add default via 10.99.0.254
+  create_switch "$NODE_IP"
+  switch_ip route add default via "${NODE_IP%.*}.254"
 }
 
 create_pki() {
-  mkdir -p "$pki"
-  openssl req -x509 "${EC_KEY[@]}" -keyout "$pki/ca.key" -out "$pki/ca.crt" -days 3650 -subj /CN=ca 2>/dev/null
   issue apiserver /CN=kube-apiserver \
     IP:127.0.0.1,IP:10.96.0.1,DNS:localhost,DNS:kubernetes,DNS:kubernetes.default,DNS:kubernetes.default.svc
   issue admin /O=system:masters/CN=admin

@@ -9,16 +9,6 @@ bin=${1:-${MINIK8S_BIN:-target/release/minik8s}}; load=${2:-${LOAD:-}}; n=${N:-2
 . "$(dirname "$0")/lib.sh"
 [ -x "$tools/kube-apiserver" ] || { echo "no kube-apiserver in $tools" >&2; exit 2; }
 
-config() { # user: a kubeconfig of that certificate's
-  cat >"$dir/$1.kubeconfig" <<K
-apiVersion: v1
-kind: Config
-clusters: [{name: c, cluster: {server: "https://127.0.0.1:7443", certificate-authority: $dir/pki/ca.crt}}]
-users: [{name: u, user: {client-certificate: $dir/pki/$1.crt, client-key: $dir/pki/$1.key}}]
-contexts: [{name: c, context: {cluster: c, user: u}}]
-current-context: c
-K
-}
 k() { timeout 60 $(on host) kubectl --kubeconfig "$dir/admin.kubeconfig" --cache-dir "$dir/cache" "$@"; }
 ctl() { $(on host) "$tools/etcdctl" --endpoints=https://127.0.0.1:2379 --cacert="$dir/data/tls/ca.crt" --cert="$dir/data/tls/etcd-client.crt" --key="$dir/data/tls/etcd-client.key" "$@"; }
 # Functions for the waits below.
@@ -40,8 +30,10 @@ until_is() { # expected, command...
   done
 }
 
-host_up host
-cert apiserver /CN=kube-apiserver IP:127.0.0.1,IP:10.96.0.1,DNS:localhost,DNS:kubernetes.default.svc; cert admin /O=system:masters/CN=admin; config admin
+add_netns host 10.80.0.1
+issue_certificate "$dir/pki" apiserver /CN=kube-apiserver IP:127.0.0.1,IP:10.96.0.1,DNS:localhost,DNS:kubernetes.default.svc
+issue_certificate "$dir/pki" admin /O=system:masters/CN=admin
+certificate_kubeconfig "$dir/pki" admin https://127.0.0.1:7443 >"$dir/admin.kubeconfig"
 openssl genrsa -out "$dir/pki/sa.key" 2048 2>/dev/null
 start minik8s $(on host) "$bin" server --data-dir "$dir/data" --bind 127.0.0.1:6443 --advertise-address 127.0.0.1 --etcd-listen https://127.0.0.1:2379
 server=$started
@@ -63,7 +55,7 @@ check "health of the store" ok k get --raw /healthz/etcd
 # kubectl: each kind of request. There are no controllers, so nothing follows of itself.
 k create serviceaccount default >/dev/null 2>&1 || true
 k create namespace shop >/dev/null; k -n shop create serviceaccount default >/dev/null
-k -n shop get configmap -w -o 'jsonpath={.metadata.name}={.data.colour}{"\n"}' >"$dir/watch.log" 2>/dev/null & pids+=($!)
+k -n shop get configmap -w -o 'jsonpath={.metadata.name}={.data.colour}{"\n"}' >"$dir/watch.log" 2>/dev/null &
 until_is 1 watched
 k -n shop create configmap c --from-literal=colour=red >/dev/null
 k -n shop create secret generic s --from-literal=password=p >/dev/null

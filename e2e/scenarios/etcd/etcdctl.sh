@@ -412,8 +412,8 @@ side() { # name, directory with ca.crt, client.crt and client.key
   members
 }
 
-host_up etcd; host_up minik8s
-cert server /CN=etcd IP:127.0.0.1; cert client /CN=client
+add_netns etcd 10.80.0.1; add_netns minik8s 10.80.0.11
+issue_certificate "$dir/pki" server /CN=etcd IP:127.0.0.1; issue_certificate "$dir/pki" client /CN=client
 start etcd $(on etcd) "$tools/etcd" --data-dir "$dir/etcd-data" --listen-client-urls https://127.0.0.1:2379 --advertise-client-urls https://127.0.0.1:2379 \
   --trusted-ca-file "$dir/pki/ca.crt" --cert-file "$dir/pki/server.crt" --key-file "$dir/pki/server.key" --client-cert-auth --log-level error \
   --quota-backend-bytes $((2 << 30)) # what minik8s has by itself; without it etcd does not say that it has one

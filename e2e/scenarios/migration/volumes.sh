@@ -16,6 +16,8 @@ readonly OTHER_NETNS=$ORACLE_NETNS-other OTHER_IP=10.99.0.2 SOURCE_IP=10.99.0.1 
 readonly VAR_LIB=$ORACLE/run/host/var/lib STORAGE=rancher/k3s/storage
 # shellcheck source=lib.sh
 . "$here/lib.sh"
+# shellcheck source=../../lib/network.sh
+. "$here/../../lib/network.sh"
 # shellcheck source=../../lib/registry.sh
 . "$here/../../lib/registry.sh"
 
@@ -98,10 +100,7 @@ start_source() {
   mkdir "$ORACLE"
   ln -s "$programs" "$ORACLE/bin"
   "$CLUSTER" up
-  ip netns add "$OTHER_NETNS"
-  ip -n "$ORACLE_NETNS" link add other up master node0 type veth peer name eth0 netns "$OTHER_NETNS"
-  printf '%s\n' 'link set lo up' 'link set eth0 up' "addr add $OTHER_IP/24 dev eth0" 'route add default via 10.99.0.254' |
-    ip -n "$OTHER_NETNS" -batch -
+  SWITCH_NETNS=$ORACLE_NETNS add_netns "$OTHER_NETNS" $OTHER_IP other
   serve_registry "$dir" "$dir/other-registry.log" "${other_host[@]}"
   serve_registry "$dir" "$dir/registry.log" "${machine[@]}"
   disown -a
