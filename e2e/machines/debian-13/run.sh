@@ -17,7 +17,8 @@ declare -p checkout arguments >"$dir/settings.sh"
 # With these two files, nextest needs no cargo.
 cargo metadata --locked --format-version 1 --no-deps >"$dir/cargo.json"
 cargo nextest list --locked --workspace --list-type binaries-only --message-format json |
-  jq '."rust-binaries" |= with_entries(select(.key | test("^(e2e::|node|minik8s|dev-cluster)")))' >"$dir/binaries.json"
+  jq '."rust-binaries" |= with_entries(select(.key | test("^(e2e::|node|host|runtime|utils|minik8s|dev-cluster)")))' \
+    >"$dir/binaries.json"
 {
   git -c core.quotePath=false ls-files --cached --others --exclude-standard | grep -vxF -f <(git ls-files --deleted)
   jq -r '."rust-binaries"[]."binary-path" | ltrimstr(env.PWD + "/")' "$dir/binaries.json"
