@@ -27,6 +27,7 @@ setting() { # NAME DEFAULT
 # The second disk, which the machine mounts at /e2e.
 build_disk() {
   cp -r "$here" "$dir/disk"
+  cp "$here/../../lib/network.sh" "$dir/disk"
   cp "$script" "$dir/disk/script.sh"
   [ ${#files[@]} = 0 ] || cp -r "${files[@]}" "$dir/disk"
   mkdir "$dir/disk/bin"

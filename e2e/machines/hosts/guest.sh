@@ -3,6 +3,8 @@
 set -uo pipefail
 export PATH=/e2e/bin:/usr/local/bin:$PATH HOME=/root KUBECONFIG=/var/lib/minik8s/kubeconfig.yaml
 cd /e2e || exit
+# shellcheck source=../../lib/network.sh
+. ./network.sh
 # shellcheck source=lib.sh
 . ./lib.sh
 

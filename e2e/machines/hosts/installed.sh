@@ -65,7 +65,7 @@ check_backup() {
 }
 
 check_uninstall() {
-  ip netns delete peer 2>/dev/null
+  remove_peer 2>/dev/null
   run 'uninstall succeeds' as_user sudo minik8s uninstall --yes
   check_nothing_is_left
   [ ! -d $DATA_DISK ] || expect 'the data disk is empty' prints '^$' find $DATA_DISK -mindepth 1

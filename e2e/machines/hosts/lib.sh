@@ -131,14 +131,17 @@ connect() {
 # A network namespace stands in for another machine: its packets pass the firewall as those from eth0 do.
 # It avoids 192.0.2.0/24, because minik8s finds its default address from the route to that network.
 add_peer() {
-  ip netns add peer
-  ip link add peer0 up type veth peer name eth0 netns peer
-  ip addr add 203.0.113.1/24 dev peer0
-  ip -n peer -batch - <<<$'link set eth0 up\naddr add 203.0.113.2/24 dev eth0\nroute add default via 203.0.113.1'
+  create_switch 203.0.113.254
+  add_netns peer 203.0.113.2
+}
+
+remove_peer() {
+  ip netns delete peer
+  ip link delete switch
 }
 
 request_from_peer() { # PORT
-  nsenter --net=/run/netns/peer curl --silent --show-error --max-time 10 --header 'Host: web.test' "http://$NODE_IP:$1/"
+  in_netns peer curl --silent --show-error --max-time 10 --header 'Host: web.test' "http://$NODE_IP:$1/"
 }
 
 deploy_web_app() {
