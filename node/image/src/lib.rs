@@ -4,7 +4,7 @@
 //! - Credentials: `credential_provider`, `pull_authorization`.
 //! - Unpacking: `rooted_fs`, `tar_entries`, `sparse`, `overlay_xattrs`, `unpack`, `size_limits`, `layer`,
 //!   `implicit_dirs`, `zstd`.
-//! - Storage: `store`, `index`, `layer_records`, `repair`, `leases` (what is in use), `inflight` (running pulls),
+//! - Storage: `store`, `index`, `layer_records`, `migrate`, `leases` (what is in use), `inflight` (running pulls),
 //!   `pull_slots`, `tmp_dir`.
 //! - Sources: `registry_config`, `registry`, `pull`, `import`, `preload`, `sharing`, `saved`.
 //!
@@ -32,12 +32,12 @@ mod layer;
 mod layer_records;
 mod leases;
 mod manifest;
+mod migrate;
 mod overlay_xattrs;
 mod preload;
 mod pull;
 mod pull_slots;
 mod registry;
-mod repair;
 pub mod saved;
 mod sharing;
 mod size_limits;
