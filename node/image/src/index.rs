@@ -11,10 +11,10 @@ const MAX_PULLED_BYTES: usize = 4 << 20;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Index {
-    /// The version of the parser that read the images' configurations.
-    #[serde(default)]
-    pub config_version: u32,
-    /// Whether `repair` has computed the diff IDs that it can. An earlier release drops this field when it writes.
+    /// The format of the records, which only `migrate` reads.
+    #[serde(default, rename = "config_version")]
+    pub version: u32,
+    /// Whether `migrate` has computed the diff IDs that it can.
     #[serde(default)]
     pub has_recovered_diff_ids: bool,
     /// Oldest first.
@@ -28,8 +28,7 @@ pub(super) struct Record {
     pub image: Image,
     #[serde(default, skip_serializing_if = "Origin::is_unknown")]
     pub origin: Origin,
-    /// The digests of all indexes and manifests that led to the image in its archive, and its own. Empty for a pull,
-    /// and in the records of earlier releases.
+    /// The digests of all indexes and manifests that led to the image in its archive, and its own. Empty for a pull.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub digests: BTreeSet<String>,
 }
@@ -38,16 +37,11 @@ impl Record {
     pub fn pulled(image: Image) -> Record {
         Record { image, origin: Origin::Pull, digests: BTreeSet::new() }
     }
-
-    /// Whether the image is known to be imported. Some releases also wrote `Import` for an unknown origin.
-    pub fn is_import(&self) -> bool {
-        self.origin == Origin::Import && !self.digests.is_empty()
-    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Origin {
-    /// Earlier releases did not record the origin.
+    /// The image may have been imported.
     #[default]
     Unknown,
     /// The image may have no other source.
@@ -75,7 +69,7 @@ impl Index {
             let mut old = self.records.remove(position);
             let is_twin = |other: &Record| other.image.layers == old.image.layers && replaces(&other.image, &old.image);
             if old.image.id == new.image.id {
-                if old.is_import() || old.origin == Origin::Saved {
+                if matches!(old.origin, Origin::Import | Origin::Saved) {
                     new.origin = old.origin;
                 }
                 new.image.access = old.image.access.merge(new.image.access);

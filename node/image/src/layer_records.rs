@@ -42,7 +42,7 @@ impl LayerRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Verified,
-    /// An earlier release stored a layer without a record.
+    /// There is no proof either way, as for a layer without a record.
     Unknown,
     Mismatch,
 }

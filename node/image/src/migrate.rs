@@ -1,9 +1,9 @@
-//! Removes images that an earlier release recorded with another image's ID, because it reused stored layers without
-//! comparing their diff IDs. Needs no network.
+//! Converts the image store of earlier releases. Needs no network.
 //!
-//! A record is removed only on proof. Two records that disagree about a layer prove nothing, since either may be the
-//! false one, and an imported image has no other source. An unproven record is harmless: it is found only by its name
-//! or its manifest's digest, and both fix its blobs.
+//! - [`rewrite_index`] runs when the store is opened, by the agent or by a command.
+//! - [`ImageStore::repair_index`] runs only when the agent starts, since it may hash layers.
+//!
+//! Invariant: a migration is idempotent, and writes only what 0.3.0 understands.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,16 +14,70 @@ use digest_io::IoWrapper;
 use sha2::{Digest, Sha256};
 
 use super::{
-    Access, BlobKind, Image, ImageError, ImageStore,
+    Access, BlobKind, Image, ImageConfig, ImageError, ImageStore,
+    index::{Index, Origin, Record},
     layer_records::{LayerRecord, Verdict},
+    manifest::{ConfigFile, Manifest},
     store::short_digest,
     unpack::decompressed,
 };
 
+/// The current format of the index. 0.3.0 keeps a higher number than its own, and adds no record of an older format.
+const INDEX_VERSION: u32 = 2;
 /// Bounds the hashing, which delays the first start of the upgraded agent.
 const MAX_HASHED_BYTES: u64 = 512 << 20;
 
+/// Stores the index in the current format, if it has another.
+pub(super) fn rewrite_index(store: &ImageStore) -> Result<(), ImageError> {
+    let stored = store.read_stored_index()?;
+    if stored.version >= INDEX_VERSION || stored.records.is_empty() {
+        return Ok(());
+    }
+    store.update_index(|_| ())
+}
+
+/// Returns a stored index in the current format.
+pub(super) fn convert_index(store: &ImageStore, mut index: Index) -> Index {
+    if index.version < 1 {
+        index.records.iter_mut().for_each(|record| parse_config_again(store, &mut record.image));
+    }
+    if index.version < 2 {
+        index.records.iter_mut().for_each(|record| infer_origin(store, record));
+    }
+    index.version = index.version.max(INDEX_VERSION);
+    index
+}
+
+/// Format 0 may lack the volumes. Its parser also matched keys by case, so it missed `user` for `User`.
+fn parse_config_again(store: &ImageStore, image: &mut Image) {
+    if let Some(file) = store.read_blob(&image.id).and_then(|bytes| ConfigFile::parse(&bytes).ok()) {
+        image.config = ImageConfig { artifact: image.config.artifact, ..file.config() };
+    }
+}
+
+/// Format 1 may lack the origin, or have `Import` without digests for an unknown one. Such an image was pulled if it
+/// has a trait that no import has: a pull secret, or the digest of an index or an artifact.
+fn infer_origin(store: &ImageStore, record: &mut Record) {
+    let is_unknown = record.origin == Origin::Unknown || record.origin == Origin::Import && record.digests.is_empty();
+    if !is_unknown {
+        return;
+    }
+    let image = &record.image;
+    let manifest = || Manifest::parse(&store.read_blob(&image.digest)?).ok();
+    let was_pulled = image.access != Access::Public
+        || image.config.artifact
+        || image.digest != image.id && manifest().is_some_and(|manifest| manifest.config.is_none());
+    record.origin = if was_pulled { Origin::Pull } else { Origin::Unknown };
+}
+
 impl ImageStore {
+    /// Removes images that an earlier release recorded with another image's ID, because it reused stored layers without
+    /// comparing their diff IDs.
+    ///
+    /// A record is removed only on proof. Two records that disagree about a layer prove nothing, since either may be
+    /// the false one, and an imported image has no other source. An unproven record is harmless: it is found only by
+    /// its name or its manifest's digest, and both fix its blobs.
+    ///
     /// Containers keep running, because their leases protect the layers of a removed image.
     pub fn repair_index(&self) -> Result<(), ImageError> {
         let _gc_lock = self.lock_for_gc()?;

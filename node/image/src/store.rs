@@ -22,11 +22,11 @@ use nix::fcntl::{Flock, FlockArg};
 use utils::AtomicFile;
 
 use super::{
-    Access, BlobKind, GcOutcome, GcScope, Image, ImageConfig, ImageError, Reference, Registries, Sharing,
+    Access, BlobKind, GcOutcome, GcScope, Image, ImageError, Reference, Registries, Sharing,
     index::{Index, Origin, Record},
     inflight::Pulls,
     layer_records::{LAYER_RECORDS_DIR, Verdict},
-    manifest::{ConfigFile, Manifest},
+    migrate,
     pull_slots::PullSlots,
     registry_config::RegistriesFile,
     tmp_dir::TmpDir,
@@ -52,10 +52,6 @@ pub(super) struct Inner {
     pub(super) sharing: OnceLock<Sharing>,
     tmp: TmpDir,
 }
-
-/// Raised whenever image configurations are parsed differently. Version 0 matched keys by case, so it missed `user`
-/// for `User`.
-const CONFIG_VERSION: u32 = 1;
 
 impl ImageStore {
     /// Opens `<data-dir>/images`, and clears what an interrupted pull left in `tmp/` and the leases of earlier boots.
@@ -85,8 +81,8 @@ impl ImageStore {
         if let Err(error) = store.set_damaged_index_aside() {
             tracing::warn!(%error, "cannot check the image index");
         }
-        if let Err(error) = store.upgrade_index() {
-            tracing::warn!(%error, "cannot upgrade the image index; the next change to it tries again");
+        if let Err(error) = migrate::rewrite_index(&store) {
+            tracing::warn!(%error, "cannot migrate the image index; the next change to it tries again");
         }
         Ok(store)
     }
@@ -113,20 +109,9 @@ impl ImageStore {
     /// Returns the IDs of a clone's saved images, and of the named images that were, or may have been, imported. This
     /// node may have their only copy.
     pub fn imported_ids(&self) -> Result<BTreeSet<String>, ImageError> {
-        let is_imported =
-            |record: &Record| record.is_import() || record.origin != Origin::Pull && !self.was_pulled(&record.image);
         let mut records = self.index()?.records;
-        records.retain(|it| it.origin == Origin::Saved || !it.image.reference.is_empty() && is_imported(it));
+        records.retain(|it| it.origin == Origin::Saved || !it.image.reference.is_empty() && it.origin != Origin::Pull);
         Ok(records.into_iter().map(|record| record.image.id).collect())
-    }
-
-    /// Whether an image of unknown origin has a trait that no import has: a pull secret, or the digest of an index or
-    /// an artifact.
-    fn was_pulled(&self, image: &Image) -> bool {
-        let manifest = || Manifest::parse(&self.read_blob(&image.digest)?).ok();
-        image.access != Access::Public
-            || image.config.artifact
-            || image.digest != image.id && manifest().is_some_and(|manifest| manifest.config.is_none())
     }
 
     pub fn root(&self) -> &Path {
@@ -308,17 +293,6 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Rewrites an index with an old `config_version`, so that [`ImageStore::read_index`] need not parse the image
-    /// configurations again on every call.
-    fn upgrade_index(&self) -> Result<(), ImageError> {
-        let stored = self.read_stored_index()?;
-        if stored.config_version < CONFIG_VERSION && !stored.records.is_empty() {
-            self.update_index(|_| ())
-        } else {
-            Ok(())
-        }
-    }
-
     /// Returns a unique path under `tmp/`.
     pub(super) fn tmp_path(&self, label: &str) -> PathBuf {
         self.inner.tmp.unique_path(label)
@@ -365,21 +339,12 @@ impl ImageStore {
         Flock::lock(OwnedFd::from(file), mode).map_err(|(_, e)| ImageError::io("lock", &path)(e.into()))
     }
 
-    /// Reads the index. If its [`CONFIG_VERSION`] is old, parses the images' configurations again from their blobs.
+    /// The stored index is in the current format, unless the disk was full when the store was opened.
     fn read_index(&self) -> Result<Index, ImageError> {
-        let mut index = self.read_stored_index()?;
-        if index.config_version < CONFIG_VERSION {
-            for Record { image, .. } in &mut index.records {
-                if let Some(file) = self.read_blob(&image.id).and_then(|bytes| ConfigFile::parse(&bytes).ok()) {
-                    image.config = ImageConfig { artifact: image.config.artifact, ..file.config() };
-                }
-            }
-            index.config_version = CONFIG_VERSION;
-        }
-        Ok(index)
+        Ok(migrate::convert_index(self, self.read_stored_index()?))
     }
 
-    fn read_stored_index(&self) -> Result<Index, ImageError> {
+    pub(super) fn read_stored_index(&self) -> Result<Index, ImageError> {
         let path = self.inner.root.join("index.json");
         match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|e| ImageError::io("parse", &path)(e.into())),
@@ -459,61 +424,6 @@ mod tests {
             store.layer_dirs(&serde_json::from_value(image).unwrap()),
             [store.layer_dir(&b), store.layer_dir(&a)]
         );
-    }
-
-    #[test]
-    fn image_of_an_earlier_release_counts_as_imported_unless_a_pull_is_evident() {
-        let [id, manifest, index] = ["1", "2", "3"].map(|digit| format!("sha256:{}", digit.repeat(64)));
-        let tmp = tempfile::tempdir().unwrap();
-        let store = ImageStore::open(tmp.path(), Registries::default()).unwrap();
-        store.write_blob(&manifest, br#"{"config": {}}"#).unwrap();
-        store.write_blob(&index, br#"{"manifests": []}"#).unwrap();
-        for origin in [Origin::Unknown, Origin::Import] {
-            for (digest, access, expected) in [
-                (&id, Access::Public, true),
-                (&manifest, Access::Public, true),
-                (&manifest, Access::nobody(), false),
-                (&index, Access::Public, false),
-            ] {
-                let reference = "app:1".to_owned();
-                let image = Image { id: id.clone(), digest: digest.clone(), reference, access, ..Image::default() };
-                let pulled = Record::pulled(image);
-                store.update_index(|stored| stored.records = vec![Record { origin, ..pulled.clone() }]).unwrap();
-                assert_eq!(store.imported_ids().unwrap().contains(&id), expected, "{origin:?} {digest}");
-                store.record_with_documents(&[], pulled).unwrap();
-                assert!(store.imported_ids().unwrap().is_empty());
-            }
-        }
-    }
-
-    #[test]
-    fn upgrades_legacy_index() {
-        let tmp = tempfile::tempdir().unwrap();
-        let store = ImageStore::open(tmp.path(), Registries::default()).unwrap();
-        let id = |digit: &str| format!("sha256:{}", digit.repeat(64));
-        let file = serde_json::json!({"config": {"Volumes": {"/data": {}}, "User": "7"}}).to_string();
-        store.write_blob(&id("1"), file.as_bytes()).unwrap();
-        let image = |id: &str| serde_json::json!({"id": id, "digest": id, "reference": "", "config": {"user": "7"}, "layers": [], "size": 1});
-        let index = serde_json::json!({"images": [image(&id("1")), image(&id("2"))]}).to_string();
-        fs::write(store.root().join("index.json"), index).unwrap();
-        let images = ImageStore::open(tmp.path(), Registries::default()).unwrap().list().unwrap();
-        let configs: Vec<_> = images.into_iter().map(|i| (i.config.user, i.config.volumes)).collect();
-        // The second image's config blob is missing.
-        assert_eq!(configs, [("7".to_owned(), Some(vec!["/data".to_owned()])), ("7".to_owned(), None)]);
-    }
-
-    #[test]
-    fn user_that_an_earlier_release_ignored_is_read_again() {
-        let tmp = tempfile::tempdir().unwrap();
-        let store = ImageStore::open(tmp.path(), Registries::default()).unwrap();
-        let id = format!("sha256:{}", "1".repeat(64));
-        store.write_blob(&id, br#"{"config": {"user": "1000"}}"#).unwrap();
-        let config = serde_json::json!({"user": "", "volumes": [], "artifact": true});
-        let image =
-            serde_json::json!({"id": id, "digest": id, "reference": "", "config": config, "layers": [], "size": 1});
-        fs::write(store.root().join("index.json"), serde_json::json!({"images": [image]}).to_string()).unwrap();
-        let config = ImageStore::open(tmp.path(), Registries::default()).unwrap().list().unwrap().remove(0).config;
-        assert_eq!((config.user.as_str(), config.artifact), ("1000", true));
     }
 
     #[test]

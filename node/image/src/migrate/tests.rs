@@ -72,6 +72,51 @@ fn content(store: &ImageStore, name: &str) -> Option<String> {
     store.get(name).map(|image| content_of(store, &image))
 }
 
+fn repeated_digest(digit: &str) -> String {
+    format!("sha256:{}", digit.repeat(64))
+}
+
+#[test]
+fn image_of_unknown_origin_counts_as_imported_unless_a_pull_is_evident() {
+    let [id, manifest, index] = ["1", "2", "3"].map(repeated_digest);
+    let mut earlier = EarlierStore::new(false);
+    earlier.write(&format!("blobs/sha256/{manifest}"), r#"{"config": {}}"#);
+    earlier.write(&format!("blobs/sha256/{index}"), r#"{"manifests": []}"#);
+    for origin in [Origin::Unknown, Origin::Import] {
+        for (digest, access, expected) in [
+            (&id, Access::Public, true),
+            (&manifest, Access::Public, true),
+            (&manifest, Access::nobody(), false),
+            (&index, Access::Public, false),
+        ] {
+            let reference = "app:1".to_owned();
+            let image = Image { id: id.clone(), digest: digest.clone(), reference, access, ..Image::default() };
+            let pulled = Record::pulled(image);
+            earlier.records = vec![serde_json::to_value(Record { origin, ..pulled.clone() }).unwrap()];
+            let store = earlier.open();
+            assert_eq!(store.imported_ids().unwrap().contains(&id), expected, "{origin:?} {digest}");
+            store.record_with_documents(&[], pulled).unwrap();
+            assert!(store.imported_ids().unwrap().is_empty());
+        }
+    }
+}
+
+#[test]
+fn configurations_are_parsed_again_and_stored() {
+    let [id, id_without_blob] = ["1", "2"].map(repeated_digest);
+    let earlier = EarlierStore::new(false);
+    earlier.write(&format!("blobs/sha256/{id}"), r#"{"config": {"Volumes": {"/data": {}}, "user": "1000"}}"#);
+    let config = json!({"user": "7", "artifact": true});
+    let image = |id: &str| json!({"id": id, "digest": id, "reference": "", "config": config, "layers": [], "size": 1});
+    earlier.write("index.json", json!({"images": [image(&id), image(&id_without_blob)]}).to_string());
+
+    let stored = ImageStore::open(earlier.dir.path(), Registries::default()).unwrap().read_stored_index().unwrap();
+    assert_eq!(stored.version, INDEX_VERSION);
+    let configs = stored.records.into_iter().map(|record| record.image.config);
+    let configs: Vec<_> = configs.map(|config| (config.user, config.volumes, config.artifact)).collect();
+    assert_eq!(configs, [("1000".to_owned(), Some(vec!["/data".to_owned()]), true), ("7".to_owned(), None, true)]);
+}
+
 #[test]
 fn removes_forged_record_and_keeps_its_running_containers() {
     let mut earlier = EarlierStore::new(true);

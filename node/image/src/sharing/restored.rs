@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use super::{BlobDir, BlobKind, ClusterImport, IMPORTS_CONFIG_MAP, SHARED_DIR};
 use crate::{
     ImageError, ImageStore,
+    index::Origin,
     store::{TempEntry, run_blocking},
 };
 
@@ -30,7 +31,8 @@ impl ImageStore {
         let (preloaded, applied) = (self.ids_with_preloaded_archive(), self.applied_imports());
         let archives = self.shared_blobs(BlobKind::Archive).dir;
         let is_kept = |import: &ClusterImport| archives.join(file_name(import)).exists();
-        let images = self.index()?.records.into_iter().filter(|record| record.is_import()).map(|record| record.image);
+        let records = self.index()?.records.into_iter().filter(|record| record.origin == Origin::Import);
+        let images = records.map(|record| record.image);
         let images =
             images.filter(|it| !preloaded.contains(&it.id) && !applied.get(&it.reference).is_some_and(is_kept));
         Ok(images.map(|image| image.reference).filter(|name| !name.is_empty()).collect())
