@@ -22,8 +22,8 @@ const SNAPSHOT_DIR: &str = "snapshots/pre-upgrade";
 const MAX_SNAPSHOTS: usize = 3;
 /// Keeps file names within the file system's limit.
 const MAX_VERSION_CHARS: usize = 64;
-/// The version that a store without a record counts as.
-const UNRECORDED_VERSION: &str = "0.1.0";
+/// Stands for the version in the snapshot's name if the store has no record.
+const UNKNOWN_VERSION: &str = "unknown";
 
 #[derive(Clone, Default)]
 pub struct Options {
@@ -49,7 +49,7 @@ pub async fn prepare(
     let exported = exported.with_context(|| format!("open the store in --data-dir {}", data_dir.display()))?;
     // An interrupted first start or join has left nothing to go back to.
     let Some(export) = exported else { return Ok(()) };
-    let version = previous.as_ref().map_or(UNRECORDED_VERSION, |record| &record.version);
+    let version = previous.as_ref().map_or(UNKNOWN_VERSION, |record| &record.version);
     let saved = Snapshot::of_existing_files(data_dir, export)
         .map_err(Error::message)
         .and_then(|snapshot| save(data_dir, snapshot, version, options.passphrase.as_ref()));
@@ -64,7 +64,9 @@ pub async fn prepare(
              Remove the cause, or {alternative}"
         )
     })?;
-    reporter.info(format!("snapshot for rolling back to minik8s {}: {}", escape(version), file.display()));
+    let release =
+        if previous.is_some() { format!("minik8s {}", escape(version)) } else { "the previous release".into() };
+    reporter.info(format!("snapshot for rolling back to {release}: {}", file.display()));
     Record::of_this_build().write(&store_dir)
 }
 
@@ -148,7 +150,7 @@ mod tests {
 
     #[test]
     fn version_cannot_leave_the_snapshot_directory() {
-        assert_eq!(label("0.1.0+ab12"), "0.1.0+ab12");
+        assert_eq!(label("1.2.3+ab12"), "1.2.3+ab12");
         assert_eq!(label("/../x\n"), "-..-x-");
     }
 
