@@ -306,8 +306,8 @@ impl Pki {
         self.client_config(self.trusted().map(|ca| &ca.der))
     }
 
-    /// The TLS configuration for connections to kubelets. Also trusts the cluster CA, which signed kubelet serving
-    /// certificates before the kubelet serving CA existed, so callers must check [`is_node`].
+    /// The TLS configuration for connections to kubelets. Also trusts the cluster CA, which may have signed a node's
+    /// stored serving certificate, so callers must check [`is_node`].
     pub fn kubelet_client_config(&self) -> Result<Arc<rustls::ClientConfig>, Error> {
         self.client_config(self.trusted().flat_map(|ca| [&ca.kubelet.certificate, &ca.der]))
     }
@@ -377,8 +377,8 @@ pub fn is_node(der: &[u8], node: &str) -> bool {
     Identity::from_certificate(der).is_some_and(|identity| identity.user == node_user(node))
 }
 
-/// Whether a verified certificate is a server's. The issuer does not tell: the cluster CA also signed kubelet serving
-/// certificates before the kubelet serving CA existed.
+/// Whether a verified certificate is a server's. The issuer does not tell: the cluster CA may also have signed a
+/// node's stored serving certificate.
 pub fn is_server(der: &[u8]) -> bool {
     Identity::from_certificate(der).is_some_and(|identity| identity.user == SERVING_COMMON_NAME)
 }

@@ -24,10 +24,9 @@ theirs() { "$oracle" in kubectl "$@"; }
 
 # What is started in the background runs in the namespace of its cluster, and ends with it.
 host_up
-# Kubernetes has no Helm CRDs, and neither have the releases without this flag.
-flags=()
-[[ $("$bin" server --help) != *--controllers* ]] || flags=(--controllers '*,-helm')
-in_ns "$bin" server --data-dir "$dir/data" --advertise-address 10.78.0.1 "${flags[@]}" >"$dir/server.log" 2>&1 &
+# Kubernetes has no Helm CRDs.
+in_ns "$bin" server --data-dir "$dir/data" --advertise-address 10.78.0.1 --controllers '*,-helm' \
+  >"$dir/server.log" 2>&1 &
 soon k get storageclass local
 "$oracle" up >/dev/null
 

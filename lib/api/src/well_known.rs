@@ -89,8 +89,8 @@ pub const DEFAULT_STORAGE_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/i
 pub const LOCAL_PROVISIONER: &str = "local.minik8s.io";
 /// Labels a volume of `LOCAL_PROVISIONER` with its node, so that each node watches only its own.
 pub const VOLUME_NODE_LABEL: &str = "minik8s.io/node";
-/// Annotates a volume of `LOCAL_PROVISIONER` with whether its node has created the directory. Volumes provisioned
-/// before this annotation was introduced lack it.
+/// Annotates a volume of `LOCAL_PROVISIONER` with whether its node has created the directory. A stored volume may
+/// lack it.
 pub const DIRECTORY_ANNOTATION: &str = "minik8s.io/directory";
 /// The value of `DIRECTORY_ANNOTATION` that the provisioner sets: the node may create the directory.
 pub const DIRECTORY_PENDING: &str = "pending";

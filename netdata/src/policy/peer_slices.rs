@@ -67,6 +67,7 @@ impl<'s> PeerSlices<'s> {
 
     /// Returns where a rule's peer is listed, or `None` for an `ipBlock`. A copy comes first: while a server of 0.3.0
     /// leads, every peer has one, and the sets are stale. Only an incomplete copy yields to an existing set.
+    /// See `api::release_0_3_0`.
     pub fn source(&mut self, (namespace, uid): Owner<'_>, rule: &Rule<'_>, index: usize) -> Option<PeerSource> {
         let id = rule.peer_set(index)?;
         let set = PeerSource::Set { namespace: id.slice_namespace(namespace).to_owned(), id };

@@ -26,7 +26,7 @@ pub enum Fallback {
 
 impl Fallback {
     pub fn of(config: &Config) -> Fallback {
-        // Only an upgraded node without `--ingress-addresses` has none.
+        // The list is empty without `--ingress-addresses`, unless the node's default is `all`.
         if ingress_proxy::addresses(config).is_empty() { Fallback::Offline } else { Fallback::Interface }
     }
 }

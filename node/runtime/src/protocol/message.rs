@@ -67,7 +67,7 @@ pub struct Create {
     pub stdin_once: bool,
     /// Set on the container's processes; libcontainer would set it permanently on the shim.
     pub oom_score_adj: i32,
-    /// Whether the OCI config is for an external runtime. A shim of the previous version refuses such a container
+    /// Whether the OCI config is for an external runtime. A shim of 0.3.0 refuses such a container
     /// without it; this one does not read it. See `api::release_0_3_0`.
     #[serde(default)]
     pub for_external_runtime: bool,
