@@ -36,7 +36,7 @@ use crate::{
         parse,
     },
     commands::{dev, encryption, envtest, image, info, server, signing, token},
-    wiring::{isolation, sd_watchdog},
+    wiring::{ingress_proxy, isolation, sd_watchdog},
 };
 
 fn main() -> ExitCode {
@@ -47,18 +47,18 @@ fn main() -> ExitCode {
     if subcommand == "shim" {
         return runtime::shim::main(args);
     }
-    if subcommand == node::ingress_proxy::SUBCOMMAND {
+    if subcommand == shared::ingress_proxy::SUBCOMMAND {
         // SAFETY: the process has only read its arguments.
-        unsafe { node::ingress_proxy::close_inherited_fds() };
+        unsafe { close_inherited_fds() };
         // The watches of the proxy fail whenever its agent stops. The agent reports an unreachable server itself.
         start_logging("warn,client::watch=error");
         let config = args.next().unwrap_or_default();
-        let result = block_on(with_purging(async { Ok(node::ingress_proxy::main(&config).await?) }));
+        let result = block_on(with_purging(async { Ok(ingress_proxy::main(&config).await?) }));
         return exit_code(result.map(|()| ExitCode::SUCCESS));
     }
     if subcommand == updater::guard::SUBCOMMAND {
         // SAFETY: the process has only read its arguments.
-        unsafe { node::ingress_proxy::close_inherited_fds() };
+        unsafe { close_inherited_fds() };
         return exit_code(updater::guard::main().map(|()| ExitCode::SUCCESS).map_err(Into::into));
     }
     if subcommand == node::preflight::trial::SUBCOMMAND {
@@ -87,6 +87,16 @@ fn main() -> ExitCode {
         hide_secrets::hide(secret);
     }
     exit_code(run(command))
+}
+
+/// Closes the descriptors that the agent itself inherited, such as the lock of a wrapper script.
+///
+/// # Safety
+///
+/// The process must not have opened a descriptor yet.
+unsafe fn close_inherited_fds() {
+    // SAFETY: by the caller's promise, nothing owns them. Before Linux 5.9 the call fails, and they stay open.
+    unsafe { nix::libc::syscall(nix::libc::SYS_close_range, 3, u32::MAX, 0) };
 }
 
 /// An ignored SIGCHLD is inherited across execve. The kernel then reaps children itself, and waiting for one fails.

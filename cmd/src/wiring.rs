@@ -5,6 +5,7 @@ pub mod config;
 pub mod control_plane;
 pub mod credential;
 pub mod identity;
+pub mod ingress_proxy;
 pub mod isolation;
 pub mod join;
 mod leader_watchdog;

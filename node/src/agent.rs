@@ -24,6 +24,7 @@ use k8s_openapi::api::core::v1::{Node, Taint};
 use netdata::{Family, podnet::reservations::HeldClaim};
 use parking_lot::Mutex;
 use runtime::{AllocatableLimits, CgroupTree, Handlers, Runtime, RuntimeConfig, sysctl::AllowedSysctls};
+use shared::ingress_proxy::{self, Supervise, Supervision};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use utils::with_causes;
 
@@ -34,7 +35,7 @@ use crate::{
     events::Events,
     eviction::{self, EvictionManager, HostStats, NodeResources},
     history::PodHistory,
-    image_gc, ingress_proxy,
+    image_gc, ingress_addresses,
     network::{self, Network, NetworkState},
     plugins::{
         csi,
@@ -94,7 +95,7 @@ pub struct Agent {
 impl Agent {
     /// Joins the cluster if necessary and starts running pods. Returns shortly before the node becomes Ready.
     /// Runs on the main thread.
-    pub async fn start(mut config: Config) -> Result<Agent, Error> {
+    pub async fn start(mut config: Config, supervise_ingress: Supervise) -> Result<Agent, Error> {
         let Prepared { labels, taints, registries, image_cache, sysctls, eviction, resources, locks } =
             Prepared::prepare(&config).await?;
         config.eviction = eviction;
@@ -181,7 +182,7 @@ impl Agent {
         (properties.capacity, properties.allocatable) = (capacity, allocatable);
         properties.flags = labels::FlagChange { previous: labels::load(&paths.agent_dir())?, current: current_flags };
         let components = Components { config, joined, runtime, sysctls, paths, properties, ceiling, settings, claim };
-        Ok(components.run(listener, locks))
+        Ok(components.run(listener, locks, supervise_ingress))
     }
 
     /// Runs the preflight checks for joining `cluster`, without joining it or keeping any lock or port.
@@ -280,7 +281,7 @@ impl Agent {
             None => {}
         }
         if is_host_shutting_down {
-            ingress::stop(&self.config.run_dir).await;
+            ingress_proxy::control::stop(&self.config.run_dir).await;
             let storage = self.paths.storage();
             let _ = tokio::task::spawn_blocking(move || files::epoch::record_clean_stop(&storage)).await;
         }
@@ -350,7 +351,7 @@ impl Prepared {
         let (capacity, has_server) = (eviction::capacity(&config.data_dir), config.local_server.is_some());
         let defaults = eviction::default_reservations(&config.data_dir, preflight::has_joined(&config.data_dir))
             .map_err(Error::io("record the default reservations in", &config.data_dir))?;
-        ingress_proxy::record_default_addresses(&config.data_dir)?;
+        ingress_addresses::record_default(&config.data_dir)?;
         let eviction = defaults.apply(&config.eviction, &capacity, has_server);
         let resources = NodeResources::new(&eviction, &capacity).map_err(Error::Refused)?;
         let open_cache = |cache: &image::CacheSettings| {
@@ -411,7 +412,7 @@ struct Components {
 
 impl Components {
     /// Spawns every component. `listener` is the kubelet port.
-    fn run(self, listener: TcpListener, locks: Locks) -> Agent {
+    fn run(self, listener: TcpListener, locks: Locks, supervise_ingress: Supervise) -> Agent {
         let (client, name) = (self.joined.renewal.client.clone(), self.config.node_name.clone());
         let (recorder, recorder_task) = Recorder::new(client.clone(), Some(name.clone()));
         let (mut network, network_signals) = Network::new(self.settings.network_mode());
@@ -465,9 +466,15 @@ impl Components {
         let mut tasks = JoinSet::new();
         self.spawn_loops(&context, &kubelet_state, network_signals.ready.subscribe(), registration.clone(), &mut tasks);
         let avoided_nodes = watch::Sender::default();
-        let proxy = Arc::new(self.ingress_supervisor(&context, avoided_nodes.subscribe()));
+        let proxy = Arc::new(self.ingress_supervision(&context, avoided_nodes.subscribe()));
         tasks.spawn(network.clone().forward_avoided_nodes(avoided_nodes).boxed());
-        tasks.spawn(supervise(&client, ingress::COMPONENT, ingress::STALL_TIMEOUT, proxy, ingress::Supervisor::run));
+        tasks.spawn(supervise(
+            &client,
+            ingress_proxy::COMPONENT,
+            ingress_proxy::STALL_TIMEOUT,
+            proxy,
+            supervise_ingress,
+        ));
         tasks.spawn(recorder_task.boxed());
         tasks.spawn(disk_health::run(self.paths.clone(), disk_faults).boxed());
         let certificate = self.joined.renewal.serving_config.subscribe();
@@ -497,15 +504,15 @@ impl Components {
         }
     }
 
-    fn ingress_supervisor(
+    fn ingress_supervision(
         &self,
         context: &Context,
         avoided_nodes: watch::Receiver<shared::avoided_nodes::AvoidedNodes>,
-    ) -> ingress::Supervisor {
-        let config = ingress::Config {
+    ) -> Supervision {
+        let config = ingress_proxy::Config {
             node_name: self.config.node_name.clone(),
             node_ips: self.properties.ips,
-            addresses: ingress_proxy::addresses(&self.config),
+            addresses: ingress_addresses::selectors(&self.config),
             cluster_cidr: self.settings.cluster_cidr,
             cluster_dns: context.dns.server,
             cluster_domain: context.dns.domain.clone(),
@@ -518,12 +525,7 @@ impl Components {
             has_access_log: self.config.access_log_enabled,
             relay_ports: self.config.dev.as_ref().and_then(|dev| dev.ingress_ports),
         };
-        ingress::Supervisor {
-            client: context.client.clone(),
-            program: self.runtime.shim_program(),
-            config,
-            avoided_nodes,
-        }
+        Supervision { client: context.client.clone(), program: self.runtime.shim_program(), config, avoided_nodes }
     }
 
     fn open_trash(&self, events: Events) -> Arc<Trash> {

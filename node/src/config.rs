@@ -11,6 +11,7 @@ use client::events::EventNote;
 use image::{CacheSettings, CredentialProviders, Registries};
 use netdata::{Cidr, Dual, podnet::cni};
 use runtime::{CgroupSettings, Handlers, sysctl::AllowedSysctls};
+use shared::ingress_proxy::AddressSelector;
 
 use crate::{
     Error, eviction,
@@ -66,7 +67,7 @@ pub struct Config {
     pub log_rotation: runtime::LogRotation,
     pub pod_history: crate::history::Limits,
     /// Where ports 80 and 443 are served besides the node IPs. Empty for the node's default.
-    pub ingress_addresses: Vec<ingress::AddressSelector>,
+    pub ingress_addresses: Vec<AddressSelector>,
     /// Proxies in front of Ingresses and Gateways whose forwarded client addresses are trusted.
     pub trusted_proxies: Vec<Cidr>,
     /// Whether Ingress and Gateway requests are logged to stdout.

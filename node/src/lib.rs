@@ -12,7 +12,7 @@
 //! - [`backend`], [`network`], [`context`]: the runtime and network traits, and state shared by workers
 //! - `observations`: what the node has seen of its pods and its ingress, for the doctor
 //! - [`image_gc`]: image garbage collection
-//! - [`ingress_proxy`]: the entry point of the ingress process, which outlives the agent
+//! - `ingress_addresses`: the default addresses of the ingress proxy
 //! - `sockets`: the host's listening sockets; `tls`: the kubelet server's TLS configuration
 //! - `dir_lock`, `state_files`: the lock on the agent's directories, and the small files in them
 //! - [`inspect`]: pods and logs for `minik8s ps` and `minik8s logs`
@@ -25,7 +25,6 @@
 //! - [`files`]: walks, copies and writes trees that pods control
 //! - [`volume_protocol`]: the wire format of backups and moves
 //! - [`host`]: kernel interfaces, the directory layout and helpers
-//! - [`ingress`]: the ingress proxy
 //!
 //! Invariant: pods outlive the agent. A running container needs nothing that [`Agent::stop`] stops.
 //!
@@ -64,10 +63,10 @@ mod sockets;
 mod tls;
 
 pub mod image_gc;
+mod ingress_addresses;
 
 pub mod backend;
 pub mod context;
-pub mod ingress_proxy;
 pub mod network;
 
 pub use agent::Agent;

@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::{Netdata, host::listeners::listening_sockets};
 use runtime::Runtime;
+use shared::ingress_proxy;
 use tokio::{task::spawn_blocking, time::timeout};
 use utils::with_causes;
 
@@ -36,8 +37,8 @@ pub async fn collect(kubelet: &KubeletState, namespaces: &[&str]) -> Observation
     let (containers, mut listeners, failures, traffic, disks, _) = tokio::join!(
         join_all(examinations),
         listeners(runtime, &pods),
-        ingress::failures(&kubelet.run_dir),
-        ingress::traffic(&kubelet.run_dir),
+        ingress_proxy::control::failures(&kubelet.run_dir),
+        ingress_proxy::control::traffic(&kubelet.run_dir),
         disks::observe(kubelet),
         sampling
     );

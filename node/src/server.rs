@@ -272,7 +272,7 @@ async fn metrics(State(kubelet): State<KubeletState>) -> Response {
     kubelet.metrics.write(&mut page);
     kubelet.certificates.write(&mut page, Timestamp::now());
     client::metrics::write(&mut page);
-    let ingress_metrics = ingress::metrics(&kubelet.run_dir).await;
+    let ingress_metrics = shared::ingress_proxy::control::metrics(&kubelet.run_dir).await;
     let network_metrics = match kubelet.network.current() {
         Some(network) => network.metrics().await,
         None => String::new(),

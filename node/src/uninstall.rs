@@ -161,7 +161,7 @@ pub async fn remove_node_state(
     network: impl Future<Output = netdata::Result<()>>,
 ) -> Vec<String> {
     let (paths, mut failures) = (Paths::new(data_dir), Vec::new());
-    ingress::stop(run_dir).await;
+    shared::ingress_proxy::control::stop(run_dir).await;
     // Before the pods, because CNI DEL needs their namespaces.
     if let Err(error) = Attachments::new(data_dir).del_all().await {
         failures.push(format!("failed to delete CNI attachments: {}", with_causes(&error)));

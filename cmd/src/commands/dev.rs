@@ -153,7 +153,7 @@ async fn prepare(mut flags: flags::Dev, isolation: Option<Isolation>) -> Result<
     let mut node = agent::config(data_dir.clone(), flags.node.clone())?;
     if node.ingress_addresses.is_empty() {
         // The relay serves localhost, and the machine's other addresses may be those of other clusters.
-        node.ingress_addresses.push(node::ingress_proxy::AddressSelector::Node);
+        node.ingress_addresses.push(shared::ingress_proxy::AddressSelector::Node);
     }
     node.labels.extend(NodeLabel::of_node(&flags.label, 1));
     let [http_port, https_port] = state.ingress_ports();

@@ -38,7 +38,7 @@ static EMBEDDED_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
 /// Starts a node, and puts it under the systemd watchdog.
 pub async fn start_node(config: node::Config) -> Result<node::Agent, node::Error> {
     let runtime = config.local_server.is_some().then(|| EMBEDDED_RUNTIME.handle());
-    let mut start = Box::pin(node::Agent::start(config));
+    let mut start = Box::pin(node::Agent::start(config, ingress::supervise));
     let agent = poll_fn(|context| {
         // Tasks, timers and sockets belong to the runtime that is entered when they are created.
         let _entered = runtime.map(|runtime| runtime.enter());

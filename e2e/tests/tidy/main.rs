@@ -30,6 +30,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
             "doctor",
             "host",
             "image",
+            "ingress",
             "ingress-config",
             "input",
             "kinds",
@@ -48,7 +49,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     (
         "cmd/machine",
         "machine",
-        &["api", "apiserver", "client", "host", "input", "netdata", "node", "reporting", "runtime", "store"],
+        &["api", "apiserver", "client", "host", "input", "netdata", "node", "reporting", "runtime", "shared", "store"],
     ),
     ("cmd/admin-client", "admin-client", &["api", "client", "input", "reporting", "tls-verify"]),
     (
@@ -130,7 +131,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
             "files",
             "host",
             "image",
-            "ingress",
             "input",
             "netdata",
             "runtime",

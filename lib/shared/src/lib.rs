@@ -6,6 +6,7 @@
 //! - [`port_grant`], [`agent_ports`]: the ports that Services and agents have at the node addresses
 //! - [`pod_network`], [`node_addresses`], [`host_ports`], [`avoided_nodes`], [`link_monitor`]: what both the network
 //!   data plane and the ingress proxy know of nodes
+//! - [`ingress_proxy`]: the settings of the proxy process, and the client of its control socket
 //! - [`last_known`], [`annotations`]: a node's saved state for starting without an API server
 //! - [`reference_grant`]: which Services the ingress may reach for another namespace
 //! - [`image`]: image names, and the entries of a Docker config file that match one
@@ -25,6 +26,7 @@ pub mod foreign;
 pub mod gateway;
 pub mod host_ports;
 pub mod image;
+pub mod ingress_proxy;
 pub mod last_known;
 pub mod link_monitor;
 pub mod load_balancer;

@@ -38,7 +38,7 @@ use api::net::{gateway::GatewayGraph, middleware};
 use client::{
     Cache, Cached, Client, Heartbeat, ListParams, Subscription,
     events::{EventNote, Recorder},
-    watchdog::{CONTROLLER_STALL_TIMEOUT, HEARTBEAT_INTERVAL},
+    watchdog::HEARTBEAT_INTERVAL,
 };
 use custom_watch::CustomWatch;
 use ingress_config::{Environment, Middlewares, has_missing_class, is_served, names_middlewares};
@@ -46,24 +46,22 @@ use k8s_openapi::api::{
     core::v1::{Namespace, Node, ObjectReference},
     networking::v1::{Ingress, IngressClass},
 };
-pub use listener::addresses::AddressSelector;
 use listener::{
     addresses::{OtherAddresses, WEB_PORTS},
     ports::{ListenAddress, PortListeners},
 };
 use loader::{Loader, Progress};
-use process::control::{self, Control};
-pub use process::{
-    COMPONENT, Config, TRIAL_LOCK_FILE,
-    control::{failures, metrics, stop, traffic},
-    run,
-    supervisor::{SUBCOMMAND, Supervisor},
-};
+use process::control::Control;
+pub use process::{run, supervisor::supervise};
 use proxy::ProxyState;
 use routing::{
     Sources, builder::TableBuilder, inputs::Inputs, last_known::LastKnown, patterns::Patterns, table::RouteTable,
 };
-use shared::{last_known::SERVER_GRACE, views::service::Service};
+use shared::{
+    ingress_proxy::{Config, control},
+    last_known::SERVER_GRACE,
+    views::service::Service,
+};
 use telemetry::{
     events::{Reported, is_reporter},
     taken_ports,
@@ -74,8 +72,6 @@ use tokio::{
 };
 
 use crate::routing::{gateway, last_known};
-
-pub const STALL_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 
 /// Batches changes, since each copies the table, and some rebuild it.
 const DEBOUNCE: Duration = Duration::from_millis(50);

@@ -15,22 +15,19 @@ use std::{
     env,
     fs::{File, TryLockError},
     io,
-    net::IpAddr,
     os::{
         fd::{AsFd, BorrowedFd},
         unix::{fs::FileTypeExt, net::UnixStream},
     },
-    path::PathBuf,
     pin::pin,
     sync::Arc,
     time::Duration,
 };
 
-use api::net::{cidr::Cidr, ip_family::Dual};
 use client::Client;
 use futures_util::{StreamExt, future::LocalBoxFuture, stream};
 use nix::unistd::{dup2_stderr, dup2_stdout};
-use serde::{Deserialize, Serialize};
+use shared::ingress_proxy::{COMPONENT, Config, STALL_TIMEOUT, TRIAL_LOCK_FILE};
 use tokio::{
     signal::unix::{SignalKind, signal},
     time::{Instant, sleep, timeout, timeout_at},
@@ -41,7 +38,7 @@ use self::{
     control::{Control, Request},
 };
 use crate::{
-    AddressSelector, STALL_TIMEOUT, follow_routes,
+    follow_routes,
     listener::ports::PortListeners,
     proxy::{ProxyState, client_address::TrustedProxies},
     routing::last_known::LastKnown,
@@ -51,8 +48,6 @@ use crate::{
 
 /// How long the process waits for a successor after its agent has stopped. A server's upgrade includes a snapshot.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(120);
-/// In the data directory. The guard of an upgrade's trial locks it, and an agent starts once the guard has exited.
-pub const TRIAL_LOCK_FILE: &str = "updater/trial.lock";
 const TRIAL_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long downloads, WebSockets and TCP streams continue after the successor has taken over.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -60,37 +55,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(3600);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Lets the access log write its last lines.
 const LOG_FLUSH_DELAY: Duration = Duration::from_millis(100);
-/// The name of the route loop in the watchdog.
-pub const COMPONENT: &str = "loop/ingress";
 /// systemd sets this variable if the output goes to the journal.
 const JOURNAL_VARIABLE: &str = "JOURNAL_STREAM";
-
-/// The settings of the process. They are on its command line, so they hold no secret.
-#[derive(Serialize, Deserialize)]
-pub struct Config {
-    pub node_name: String,
-    /// Every port is served at these addresses.
-    pub node_ips: Dual<IpAddr>,
-    /// The machine's other addresses at which ports 80 and 443 are served.
-    pub addresses: Vec<AddressSelector>,
-    pub cluster_cidr: Dual<Cidr>,
-    /// Resolves the names of ExternalName backends.
-    pub cluster_dns: IpAddr,
-    pub cluster_domain: String,
-    pub data_dir: PathBuf,
-    pub run_dir: PathBuf,
-    /// The directory in which the last known routes and the listening addresses are saved for the next start.
-    pub state_dir: PathBuf,
-    /// The cgroup that the process joins, to leave that of the agent's service.
-    pub cgroup: String,
-    /// Proxies whose forwarded headers and PROXY protocol headers are trusted.
-    pub trusted_proxies: Vec<Cidr>,
-    /// Whether to log requests to stdout.
-    pub has_access_log: bool,
-    /// The host's ports that lead to 80 and 443 of a development cluster.
-    #[serde(default)]
-    pub relay_ports: Option<[u16; 2]>,
-}
 
 /// Why the process accepts no more connections.
 enum End {

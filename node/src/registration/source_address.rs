@@ -12,7 +12,7 @@ use nix::libc;
 use serde::{Deserialize, Serialize};
 use utils::host_address::{self, ip_of};
 
-use crate::{Config, Error, ingress_proxy, state_files};
+use crate::{Config, Error, ingress_addresses, state_files};
 
 const DETECTED_FILE: &str = "detected-ip.json";
 
@@ -27,7 +27,7 @@ pub enum Fallback {
 impl Fallback {
     pub fn of(config: &Config) -> Fallback {
         // The list is empty without `--ingress-addresses`, unless the node's default is `all`.
-        if ingress_proxy::addresses(config).is_empty() { Fallback::Offline } else { Fallback::Interface }
+        if ingress_addresses::selectors(config).is_empty() { Fallback::Offline } else { Fallback::Interface }
     }
 }
 

@@ -54,7 +54,7 @@ pub fn main() -> Result<()> {
     let _ = nix::sys::prctl::set_name(c"minik8s-guard");
     let process = PidFd::open(guard.trial.process.pid).context("watch the process to upgrade")?;
     // Keeps the ingress proxy serving. The trial goes ahead without it.
-    let _lock = utils::lock_file::try_lock(&guard.data_dir.join(node::ingress_proxy::TRIAL_LOCK_FILE));
+    let _lock = utils::lock_file::try_lock(&guard.data_dir.join(shared::ingress_proxy::TRIAL_LOCK_FILE));
     // This fails if the process has exited, so its PID cannot have been reused.
     nix::unistd::write(io::stdin(), b"\n").context("respond to the process to upgrade")?;
     guard.watch(&process)

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use api::net::cidr::source_range;
 use clap::Args;
 use netdata::Cidr;
-use node::ingress_proxy::AddressSelector;
+use shared::ingress_proxy::AddressSelector;
 
 use super::{ConfigFile, DataDir, Node, TokenFile};
 

@@ -20,15 +20,17 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use shared::avoided_nodes::AvoidedNodes;
+use shared::{
+    avoided_nodes::AvoidedNodes,
+    ingress_proxy::{COMPONENT, STALL_TIMEOUT},
+};
 use tokio::{
     sync::watch,
     task::JoinHandle,
     time::{sleep, timeout},
 };
 
-use super::{COMPONENT, control::into_async};
-use crate::STALL_TIMEOUT;
+use super::control::into_async;
 
 /// The agent answers this path itself.
 const HEARTBEAT_PATH: &str = "/heartbeat";

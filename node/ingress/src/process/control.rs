@@ -1,4 +1,5 @@
-//! The control socket of the proxy process that has the node's ports.
+//! The control socket of the proxy process that has the node's ports. The agent's client is
+//! [`shared::ingress_proxy::control`].
 //!
 //! In a handover, a successor asks for the listening sockets, receives copies of them, and confirms. Only then does the
 //! old process stop accepting, and finish its open connections. The sockets are never closed in between, so no client
@@ -11,20 +12,17 @@
 //! The handover blocks its thread, so that it cannot be cancelled while neither process would keep the sockets.
 
 use std::{
-    fs::{self, File, Permissions},
+    fs::{self, Permissions},
     io::{self, ErrorKind, Read, Write},
     os::{
         fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
         unix::{fs::PermissionsExt, net::UnixStream},
     },
-    path::{Path, PathBuf},
+    path::PathBuf,
     time::Duration,
 };
 
-use api::{
-    cluster_api::observations::{IngressFailure, RouteTraffic},
-    metrics::MetricsPage,
-};
+use api::metrics::MetricsPage;
 use jiff::Timestamp;
 use nix::{
     errno::Errno,
@@ -34,7 +32,9 @@ use nix::{
     },
     unistd::Pid,
 };
-use serde::de::DeserializeOwned;
+use shared::ingress_proxy::control::{
+    FAILURES, METRICS, REQUEST_TIMEOUT, SOCKET_FILE, STOP, TAKE_OVER, TRAFFIC, socket_path,
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::UnixListener,
@@ -45,25 +45,12 @@ use utils::fd_passing;
 
 use crate::telemetry::metrics::IngressMetrics;
 
-/// In the run directory.
-const SOCKET_FILE: &str = "ingress.sock";
-
-// Requests.
-const FAILURES: u8 = b'f';
-const METRICS: u8 = b'm';
-const TRAFFIC: u8 = b'r';
-const STOP: u8 = b's';
-const TAKE_OVER: u8 = b't';
-
 // Tags of the handover.
 const CONTROL_SOCKET: u8 = b'C';
 const PORT_SOCKET: u8 = b'P';
 const DRAINING_PROCESS: u8 = b'D';
 const DONE: u8 = b'.';
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Less than the API server waits for a node, so that a hung proxy hides none of the node's other observations.
-const FAILURES_TIMEOUT: Duration = Duration::from_secs(2);
 /// A process that takes longer is hung. It may first have to save its routes to a slow disk.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
 const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -159,41 +146,6 @@ impl Control {
     }
 }
 
-/// Returns whether a process has the ports of the node with this run directory.
-pub async fn is_served(run_dir: &Path) -> bool {
-    connect(run_dir).await.is_ok()
-}
-
-/// Returns the proxy's metrics in the Prometheus text format, or nothing if no proxy answers.
-pub async fn metrics(run_dir: &Path) -> String {
-    call(run_dir, METRICS).await.unwrap_or_default()
-}
-
-/// Returns the recent failures of the proxy's routes, or `None` if it does not answer.
-pub async fn failures(run_dir: &Path) -> Option<Vec<IngressFailure>> {
-    list(run_dir, FAILURES).await
-}
-
-/// Likewise for their recent requests.
-pub async fn traffic(run_dir: &Path) -> Option<Vec<RouteTraffic>> {
-    list(run_dir, TRAFFIC).await
-}
-
-async fn list<T: DeserializeOwned>(run_dir: &Path, request: u8) -> Option<Vec<T>> {
-    match timeout(FAILURES_TIMEOUT, call(run_dir, request)).await.ok()? {
-        // No proxy runs until a route needs it.
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused) => Some(Vec::new()),
-        response => serde_json::from_str(&response.ok()?).ok(),
-    }
-}
-
-/// Stops the proxy processes of a node whose agent has stopped, and waits until their ports are closed.
-pub async fn stop(run_dir: &Path) {
-    let _ = call(run_dir, STOP).await;
-    // No proxy removes the file at its exit, when it may already be that of a successor.
-    let _ = fs::remove_file(run_dir.join(SOCKET_FILE));
-}
-
 /// Waits until the peer closes the connection.
 pub async fn closed(stream: UnixStream) -> io::Result<()> {
     tokio::io::copy(&mut into_async(stream)?, &mut tokio::io::sink()).await.map(drop)
@@ -202,26 +154,6 @@ pub async fn closed(stream: UnixStream) -> io::Result<()> {
 pub fn into_async(stream: UnixStream) -> io::Result<tokio::net::UnixStream> {
     stream.set_nonblocking(true)?;
     tokio::net::UnixStream::from_std(stream)
-}
-
-async fn call(run_dir: &Path, request: u8) -> io::Result<String> {
-    let mut stream = connect(run_dir).await?;
-    stream.write_u8(request).await?;
-    let mut response = String::new();
-    timeout(REQUEST_TIMEOUT, stream.read_to_string(&mut response)).await??;
-    Ok(response)
-}
-
-async fn connect(run_dir: &Path) -> io::Result<tokio::net::UnixStream> {
-    let (_dir, path) = socket_path(run_dir)?;
-    tokio::net::UnixStream::connect(path).await
-}
-
-/// Returns a path that fits the 107 bytes of a socket address. It is valid while the returned directory is open.
-fn socket_path(run_dir: &Path) -> io::Result<(File, String)> {
-    let dir = File::open(run_dir)?;
-    let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", dir.as_raw_fd());
-    Ok((dir, path))
 }
 
 async fn read_request(mut stream: tokio::net::UnixStream, metrics: &IngressMetrics) -> io::Result<Option<Request>> {
@@ -312,6 +244,7 @@ fn receive(stream: &UnixStream) -> io::Result<(u8, Option<OwnedFd>)> {
 mod tests {
     use std::net::{TcpListener, TcpStream};
 
+    use shared::ingress_proxy::control::is_served;
     use tokio::task::spawn_blocking;
 
     use super::*;
@@ -331,7 +264,8 @@ mod tests {
         let mut current = Control::new(dir.path().to_owned());
         assert!(current.take_over().is_empty());
 
-        connect(dir.path()).await.expect("a connection").write_u8(TAKE_OVER).await.expect("a request");
+        let (_dir, path) = socket_path(dir.path()).expect("a path");
+        UnixStream::connect(path).expect("a connection").write_all(&[TAKE_OVER]).expect("a request");
         let exited = next_successor(&current).await;
         current.hand_over(&exited, &[port.as_fd()]).expect_err("the successor has not confirmed");
 
