@@ -57,6 +57,9 @@ pub const ADDRESSES_TAKEN_ANNOTATION: &str = "minik8s.io/ingress-addresses-taken
 /// The event reason for an Ingress or route that nodes do not serve in full, because its namespace has too many.
 pub const LIMIT_REASON: &str = "NamespaceLimitExceeded";
 
+/// In the message of an `InvalidAuthSecret` event, if the Secret's other users can log in. The doctor looks for it.
+pub const FAILS_FOR_SOME_USERS: &str = "fails for some users";
+
 /// How much the compiled regular expressions of one namespace may take. Enough for 4,000 usual ones.
 pub const MAX_NAMESPACE_PATTERN_BYTES: usize = 32 << 20;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::{net::middleware, resource::ApiResource};
-use ingress_config::{Unenforced, service_guards};
+use ingress_config::{FAILS_FOR_SOME_USERS, Unenforced, service_guards};
 use k8s_openapi::api::core::v1::Service;
 
 use crate::{
@@ -77,7 +77,14 @@ fn auth_secret<'a>(
     if secrets.is_missing(namespace, name) {
         return Some(new("does not exist").evidence(&secrets.near_miss(namespace, name)));
     }
-    Some(new("is invalid").evidence(&index.secret_failure(ingress, "InvalidAuthSecret", name)?.message).suspected())
+    let message = &index.secret_failure(ingress, "InvalidAuthSecret", name)?.message;
+    let problem = if message.contains(FAILS_FOR_SOME_USERS) {
+        let cause = format!("Some users cannot log in: Secret {name:?}, the {usage}, has an invalid entry");
+        Problem::new(ingress.id(), cause).warning()
+    } else {
+        new("is invalid")
+    };
+    Some(problem.evidence(message).suspected())
 }
 
 fn check_backends<'a>(index: &Index<'a>, diagnosis: &mut Diagnosis<'a>) {

@@ -83,6 +83,11 @@ impl Users {
         Users { by_name, warning, waiting: Semaphore::new(MAX_WAITING), turn: Semaphore::new(1) }
     }
 
+    /// Returns whether no user can log in.
+    pub fn is_empty(&self) -> bool {
+        self.by_name.is_empty()
+    }
+
     /// Returns whether a request has a user's password. `hashing` limits the threads that compute hashes, and
     /// `namespace_turn` returns the permit for which the Secrets of this namespace compete first.
     pub async fn authenticate(

@@ -7,7 +7,7 @@ use std::{
 };
 
 use client::{Client, Key};
-use ingress_config::{BasicAuth, ClientAuth, UsersFormat};
+use ingress_config::{BasicAuth, ClientAuth, FAILS_FOR_SOME_USERS, UsersFormat};
 use k8s_openapi::{ByteString, api::core::v1::Secret};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -171,14 +171,18 @@ impl AuthSecrets {
     pub async fn load(&self, client: &Client, secret: &SecretRef) -> Result<(), LoadFailure> {
         let SecretRef { namespace, name, format } = secret;
         let source = if matches!(format, Format::GatewayCas(_)) { "the CA ConfigMaps of Gateway" } else { "Secret" };
-        let describe = |error: &str| format!("Authentication with {source} {namespace}/{name} fails: {error}");
+        let describe =
+            |outcome: &str, error: &str| format!("Authentication with {source} {namespace}/{name} {outcome}: {error}");
         let cached = self.loaded.lock().get(secret).cloned();
         let loaded = secret.fetch(client, cached).await.map_err(|error| {
             self.loaded.lock().remove(secret);
-            LoadFailure::new(describe(&error))
+            LoadFailure::new(describe("fails", &error))
         })?;
         let message = match &loaded.content {
-            Content::Users(users) => users.warning.as_deref().map(describe),
+            Content::Users(users) => {
+                let outcome = if users.is_empty() { "fails" } else { FAILS_FOR_SOME_USERS };
+                users.warning.as_deref().map(|warning| describe(outcome, warning))
+            }
             Content::ClientCa(_) => None,
         };
         self.loaded.lock().insert(secret.clone(), loaded);
@@ -198,5 +202,41 @@ impl AuthSecrets {
     pub fn restore(&self, saved: Vec<(SecretRef, Arc<SecretData>)>) {
         *self.loaded.lock() =
             saved.into_iter().filter_map(|(secret, data)| Some((secret.clone(), secret.parse(data).ok()?))).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use client::{Transport, transport::ResponseFuture};
+    use http_body_util::{BodyExt, Full};
+    use serde_json::json;
+
+    use super::*;
+
+    /// An API server whose Secrets all have this password file.
+    struct Server(&'static str);
+
+    impl Transport for Server {
+        fn send(&self, _request: http::Request<Bytes>) -> ResponseFuture {
+            let secret = json!({"metadata": {}, "data": {"auth": ByteString(self.0.into())}});
+            let body = Full::new(Bytes::from(secret.to_string())).map_err(|never| match never {}).boxed_unsync();
+            Box::pin(async move { Ok(http::Response::new(body)) })
+        }
+    }
+
+    #[tokio::test]
+    async fn message_says_whether_other_users_can_log_in() {
+        let secret = SecretRef { namespace: "n".to_owned(), name: "users".to_owned(), format: Format::AuthFile };
+        for (file, expected) in [
+            ("ann:{PLAIN}a\n", None),
+            ("ann:{PLAIN}a\nbob:b\n", Some("Authentication with Secret n/users fails for some users")),
+            ("bob:b\n", Some("Authentication with Secret n/users fails")),
+            ("", Some("Authentication with Secret n/users fails")),
+        ] {
+            let result = AuthSecrets::default().load(&Client::new(Server(file)), &secret).await;
+            let message = result.err().and_then(|failure| failure.message);
+            assert_eq!(message.as_deref().and_then(|text| text.split(':').next()), expected, "{file}");
+        }
     }
 }

@@ -112,7 +112,16 @@
   - *protected
   - Secret: {}
   - Event: {involvedObject: {kind: Ingress}, reason: InvalidAuthSecret, message: "Secret shop/web fails: no key auth"}
-  findings: [ingress-annotation .. no key auth]
+  findings: [Error ingress-annotation .. rejects requests .. no key auth]
+- name: a password file with one invalid line
+  objects:
+  - *protected
+  - Secret: {}
+  - Event:
+      involvedObject: {kind: Ingress}
+      reason: InvalidAuthSecret
+      message: "Authentication with Secret shop/web fails for some users: the password hash in line 2 is unknown"
+  findings: [Warning ingress-annotation .. Some users cannot log in .. line 2]
 - name: a password file that has been written since
   history: [{time: 1s ago, object: {kind: Secret}}]
   objects: *invalid
