@@ -18,7 +18,6 @@
 //! | `shared`: `node_addresses`; `doctor`: `views::node` | sets no `minik8s.io/addresses` |
 //! | the shim: both marker files below | confines a pod fully only if it finds them |
 //! | the shim's protocol: `Create::for_external_runtime` | refuses a container of an external runtime without it |
-//! | the node: `paths::run_mounts` | finds the run directory's mount by the tmpfs on `kubelet/pods` |
 //! | the node: `preflight::old_pods` | still serves shims that predate it |
 //! | the node: `volumes::pending_restore` | refuses the node's patch of a volume |
 //! | the volume protocol's `MIN_VERSION` and `version`; `operations`: `node_client` | speaks and checks version 5 |
