@@ -23,7 +23,7 @@ use host::{
 use k8s_openapi::api::core::v1::{Node, Taint};
 use netdata::{Family, podnet::reservations::HeldClaim};
 use parking_lot::Mutex;
-use runtime::{AllocatableLimits, CgroupTree, Handlers, Runtime, RuntimeConfig, sysctl::AllowedSysctls};
+use runtime::{AllocatableLimits, Handlers, Runtime, RuntimeConfig, sysctl::AllowedSysctls};
 use shared::ingress_proxy::{self, Supervise, Supervision};
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use utils::with_causes;
@@ -35,7 +35,7 @@ use crate::{
     events::Events,
     eviction::{self, EvictionManager, HostStats, NodeResources},
     history::PodHistory,
-    image_gc, ingress_addresses,
+    image_gc, ingress_addresses, migrate,
     network::{self, Network, NetworkState},
     plugins::{
         csi,
@@ -132,12 +132,7 @@ impl Agent {
         preflight::check_families(network::families(&identity.cluster)?).await?;
         let id_inputs =
             node_id::IdInputs { ca: &identity.ca, node_name: &config.node_name, data_dir: &config.data_dir };
-        let mut stored_node_id = node_id::load_or_create(&paths.agent_dir(), &id_inputs)?;
-        if in_place(|| CgroupTree::is_unused(&stored_node_id.cgroup, &config.run_dir))
-            && let Err(error) = in_place(|| node_id::mark_cgroup(&paths.agent_dir(), &mut stored_node_id))
-        {
-            tracing::warn!(%error, "failed to rename the node's cgroup");
-        }
+        let stored_node_id = node_id::load_or_create(&paths.agent_dir(), &id_inputs)?;
         let node_ips = network::node_ips(&config, node_ip, &identity.cluster)?;
         if let Err(error) = source_address::record(&config, node_ip) {
             tracing::warn!(error = with_causes(&error), "failed to record the node IP for the next start");
@@ -349,10 +344,10 @@ impl Prepared {
         };
         let sysctls = AllowedSysctls::parse(&config.unsafe_sysctls).map_err(Error::Refused)?;
         let (capacity, has_server) = (eviction::capacity(&config.data_dir), config.local_server.is_some());
-        let defaults = eviction::default_reservations(&config.data_dir, preflight::has_joined(&config.data_dir))
-            .map_err(Error::io("record the default reservations in", &config.data_dir))?;
+        let migration = in_place(|| migrate::run(config, &capacity))?;
         ingress_addresses::record_default(&config.data_dir)?;
-        let eviction = defaults.apply(&config.eviction, &capacity, has_server);
+        let with_defaults = eviction::with_defaults(&config.eviction, &capacity, has_server);
+        let eviction = migration.kept_reservations.unwrap_or(with_defaults);
         let resources = NodeResources::new(&eviction, &capacity).map_err(Error::Refused)?;
         let open_cache = |cache: &image::CacheSettings| {
             image::ImageCache::open(cache)

@@ -21,11 +21,11 @@ pub(crate) mod server_trash;
 mod stats;
 mod victim;
 
-pub use allocatable::{Capacity, DefaultReservations, NodeResources};
+pub use allocatable::{Capacity, NodeResources, with_defaults};
 pub use config::{
     Amount, Config, DEFAULT_MAX_PODS, Resource, Signal, SoftThreshold, parse_reservation, parse_threshold,
 };
 pub use manager::{EvictionManager, MIN_CHECK_INTERVAL, Plan};
 pub use pressure::{Condition, Observation, Pressure, Scope};
-pub use stats::{HostStats, Stats, capacity, default_reservations};
+pub use stats::{HostStats, Stats, capacity};
 pub use victim::{ActivePod, EVICTED, Eviction, PodUsage, has_critical_priority, is_critical, priority};

@@ -15,6 +15,7 @@
 //! - `ingress_addresses`: the default addresses of the ingress proxy
 //! - `sockets`: the host's listening sockets; `tls`: the kubelet server's TLS configuration
 //! - `dir_lock`, `state_files`: the lock on the agent's directories, and the small files in them
+//! - `migrate`: converts the stored data at the start
 //! - [`inspect`]: pods and logs for `minik8s ps` and `minik8s logs`
 //! - [`dev`]: the settings of a node of `minik8s dev`; [`hollow`]: simulated nodes for scale tests
 //!
@@ -37,6 +38,7 @@ mod agent;
 mod config;
 mod dir_lock;
 mod error;
+mod migrate;
 mod plugins;
 pub mod podenv;
 pub mod registration;

@@ -15,6 +15,7 @@ use super::{Config, Resource, Signal};
 const MIB: u64 = 1 << 20;
 
 /// A default amount of memory: what an idle machine needs, and a share of the memory for the load that it can carry.
+/// `make small-machine` prints the peaks that the bases cover.
 #[derive(Clone, Copy)]
 struct Share {
     base_bytes: u64,
@@ -22,64 +23,26 @@ struct Share {
     max_bytes: u64,
 }
 
-/// What a node keeps from its pods, unless flags say otherwise.
-struct MemoryDefaults {
-    /// For the kernel and the host's services.
-    system: Share,
-    /// For the agent, the ingress and the shims.
-    agent: Share,
-    /// The same with a server in the agent's process, whose store is held in memory.
-    server: Share,
-    eviction_threshold: Share,
-}
+/// For the kernel and the host's services.
+const SYSTEM_MEMORY: Share = Share { base_bytes: 32 * MIB, divisor: 24, max_bytes: 256 * MIB };
+/// For the agent, the ingress and the shims.
+const AGENT_MEMORY: Share = Share { base_bytes: 40 * MIB, divisor: 48, max_bytes: 128 * MIB };
+/// The same with a server in the agent's process, whose store is held in memory.
+const SERVER_MEMORY: Share = Share { base_bytes: 64 * MIB, divisor: 16, max_bytes: 512 * MIB };
+const EVICTION_THRESHOLD: Share = Share { base_bytes: 0, divisor: 20, max_bytes: 100 * MIB };
 
-const NO_MEMORY: Share = Share { base_bytes: 0, divisor: 1, max_bytes: 0 };
-const FIXED_THRESHOLD: Share = Share { base_bytes: 100 * MIB, divisor: 1, max_bytes: 100 * MIB };
-const UNRESERVED: MemoryDefaults =
-    MemoryDefaults { system: NO_MEMORY, agent: NO_MEMORY, server: NO_MEMORY, eviction_threshold: FIXED_THRESHOLD };
-const PROPORTIONAL: MemoryDefaults = MemoryDefaults {
-    system: Share { base_bytes: 0, divisor: 8, max_bytes: 256 * MIB },
-    agent: Share { base_bytes: 0, divisor: 16, max_bytes: 128 * MIB },
-    server: Share { base_bytes: 0, divisor: 5, max_bytes: 512 * MIB },
-    eviction_threshold: FIXED_THRESHOLD,
-};
-/// `make small-machine` prints the peaks that the bases cover.
-const MEASURED: MemoryDefaults = MemoryDefaults {
-    system: Share { base_bytes: 32 * MIB, divisor: 24, max_bytes: 256 * MIB },
-    agent: Share { base_bytes: 40 * MIB, divisor: 48, max_bytes: 128 * MIB },
-    server: Share { base_bytes: 64 * MIB, divisor: 16, max_bytes: 512 * MIB },
-    eviction_threshold: Share { base_bytes: 0, divisor: 20, max_bytes: 100 * MIB },
-};
-
-/// Which defaults for memory a node has. It keeps those that it has joined with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DefaultReservations {
-    /// Its pods may use all of its memory.
-    Disabled,
-    /// Those of a node whose marker file is empty.
-    Proportional,
-    Measured,
-}
-
-impl DefaultReservations {
-    /// Returns `config` with the defaults for what it does not specify. `has_server` is about the agent's process.
-    pub fn apply(self, config: &Config, capacity: &Capacity, has_server: bool) -> Config {
-        let defaults = match self {
-            DefaultReservations::Disabled => UNRESERVED,
-            DefaultReservations::Proportional => PROPORTIONAL,
-            DefaultReservations::Measured => MEASURED,
-        };
-        let bytes = |share: Share| (share.base_bytes + capacity.memory_bytes / share.divisor).min(share.max_bytes);
-        let mut config = config.clone();
-        let kube = if has_server { defaults.server } else { defaults.agent };
-        config.system_reserved.entry(Resource::Memory).or_insert(bytes(defaults.system));
-        config.kube_reserved.entry(Resource::Memory).or_insert(bytes(kube));
-        // No flag can express the default thresholds, since one of them has a maximum.
-        if config.hard == Config::default().hard {
-            config.hard.insert(Signal::MemoryAvailable, super::Amount::Units(bytes(defaults.eviction_threshold)));
-        }
-        config
+/// Returns `config` with the defaults for what it does not specify. `has_server` is about the agent's process.
+pub fn with_defaults(config: &Config, capacity: &Capacity, has_server: bool) -> Config {
+    let bytes = |share: Share| (share.base_bytes + capacity.memory_bytes / share.divisor).min(share.max_bytes);
+    let mut config = config.clone();
+    let kube = if has_server { SERVER_MEMORY } else { AGENT_MEMORY };
+    config.system_reserved.entry(Resource::Memory).or_insert(bytes(SYSTEM_MEMORY));
+    config.kube_reserved.entry(Resource::Memory).or_insert(bytes(kube));
+    // No flag can express the default thresholds, since one of them has a maximum.
+    if config.hard == Config::default().hard {
+        config.hard.insert(Signal::MemoryAvailable, super::Amount::Units(bytes(EVICTION_THRESHOLD)));
     }
+    config
 }
 
 /// What the host has.
@@ -165,14 +128,10 @@ pub(super) fn quantity(resource: Resource, amount: u64) -> Quantity {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        super::parse_reservation,
-        DefaultReservations::{Disabled, Measured, Proportional},
-        *,
-    };
+    use super::{super::parse_reservation, *};
 
-    fn resources(config: &Config, capacity: &Capacity, defaults: DefaultReservations) -> Result<NodeResources, String> {
-        NodeResources::new(&defaults.apply(config, capacity, false), capacity)
+    fn resources(config: &Config, capacity: &Capacity) -> Result<NodeResources, String> {
+        NodeResources::new(&with_defaults(config, capacity, false), capacity)
     }
 
     fn host(memory_mib: u64) -> Capacity {
@@ -192,17 +151,10 @@ mod tests {
     #[test]
     fn default_reservations_grow_with_memory_and_with_a_server() {
         // In MiB.
-        for (memory, defaults, has_server, ceiling, allocatable) in [
-            (240, Measured, true, 119, 107),
-            (960, Measured, false, 828, 780),
-            (960, Measured, true, 764, 716),
-            (65_536, Measured, true, 64_768, 64_668),
-            (240, Proportional, true, 162, 62),
-            (960, Proportional, false, 780, 680),
-            (960, Proportional, true, 648, 548),
-            (65_536, Proportional, false, 65_152, 65_052),
-        ] {
-            let config = defaults.apply(&Config::default(), &host(memory), has_server);
+        for (memory, has_server, ceiling, allocatable) in
+            [(240, true, 119, 107), (960, false, 828, 780), (960, true, 764, 716), (65_536, true, 64_768, 64_668)]
+        {
+            let config = with_defaults(&Config::default(), &host(memory), has_server);
             let resources = NodeResources::new(&config, &host(memory)).expect("fits");
             assert_eq!((resources.ceiling.memory_bytes, resources.ceiling.pids), (ceiling * MIB, None), "{memory}");
             let expected = format!("cpu=2 ephemeral-storage=19Gi memory={allocatable}Mi pods=110");
@@ -214,15 +166,7 @@ mod tests {
     fn thresholds_of_a_flag_get_no_default() {
         let config =
             Config { hard: [(Signal::MemoryAvailable, super::super::Amount::Units(MIB))].into(), ..Config::default() };
-        assert_eq!(Measured.apply(&config, &host(960), true).hard, config.hard);
-    }
-
-    #[test]
-    fn upgraded_node_reserves_only_what_flags_name() {
-        for (config, expected) in [(config(&[], &[]), "860Mi"), (config(&["memory=60Mi"], &[]), "800Mi")] {
-            let resources = resources(&config, &host(960), Disabled).expect("fits");
-            assert_eq!(resources.allocatable["memory"].0, expected);
-        }
+        assert_eq!(with_defaults(&config, &host(960), true).hard, config.hard);
     }
 
     #[test]
@@ -231,7 +175,7 @@ mod tests {
             config(&["cpu=200m", "memory=300Mi", "pid=768"], &["cpu=50m", "memory=0", "ephemeral-storage=2Gi"]);
         let capacity = Capacity { hugepages: [(2 * MIB, 96 * MIB), (1 << 30, 0)].into(), ..host(4096) };
         let NodeResources { capacity, allocatable, ceiling } =
-            resources(&Config { max_pods: 20, ..reserved }, &capacity, Measured).expect("fits");
+            resources(&Config { max_pods: 20, ..reserved }, &capacity).expect("fits");
         let pools = "hugepages-1Gi=0 hugepages-2Mi=96Mi";
         assert_eq!(show(&capacity), format!("cpu=2 ephemeral-storage=20Gi {pools} memory=4Gi pods=20"));
         assert_eq!(show(&allocatable), format!("cpu=1750m ephemeral-storage=17Gi {pools} memory=3600Mi pods=20"));
@@ -241,13 +185,13 @@ mod tests {
     #[test]
     fn refuses_settings_that_leave_nothing_to_pods() {
         for (reservation, cause) in [
-            ("memory=900Mi", "1060Mi of memory, but the node has only 960Mi"),
+            ("memory=900Mi", "1008Mi of memory, but the node has only 960Mi"),
             ("memory=8Ei", "of memory"),
             ("cpu=2", "2 of cpu"),
             ("ephemeral-storage=19Gi", "20Gi of ephemeral-storage"),
             ("pid=40k", "40000 of pid"),
         ] {
-            let error = resources(&config(&[reservation], &[]), &host(960), Proportional).expect_err(reservation);
+            let error = resources(&config(&[reservation], &[]), &host(960)).expect_err(reservation);
             assert!(error.contains("--system-reserved") && error.contains(cause), "{error}");
         }
     }

@@ -1,23 +1,18 @@
 //! Reads the host's capacity, the eviction signals and the usage of pods.
 
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use host::{disk::Disk, hugepages, info, paths::Paths};
+use host::{disk::Disk, hugepages, info};
 use nix::sys::statvfs::statvfs;
 use runtime::{AllocatableLimits, Runtime};
 use utils::memory::parse_meminfo;
 
-use super::{Capacity, Config, DefaultReservations, Observation, PodUsage, Scope, Signal, server_trash};
+use super::{Capacity, Config, Observation, PodUsage, Scope, Signal, server_trash};
 use crate::volumes::trash::Trash;
-
-/// Exists in the agent's directory if the node has default reservations.
-const DEFAULT_RESERVATIONS_FILE: &str = "default-reservations";
-/// The content of that file for [`DefaultReservations::Measured`].
-const MEASURED: &str = "2\n";
 
 /// The host, as the eviction manager sees it. Every method reads only a few kernel files.
 pub trait Stats: Send + Sync {
@@ -44,23 +39,6 @@ pub fn capacity(data_dir: &Path) -> Capacity {
         disk_bytes: Disk::of(data_dir).map_or(0, |disk| disk.total),
         pids: info::max_tasks().unwrap_or(0),
         hugepages: hugepages::pools(),
-    }
-}
-
-/// Returns the node's default reservations, and records those of a new node. Others would change what its running pods
-/// may use.
-pub fn default_reservations(data_dir: &Path, has_joined: bool) -> io::Result<DefaultReservations> {
-    let dir = Paths::new(data_dir).agent_dir();
-    let marker = dir.join(DEFAULT_RESERVATIONS_FILE);
-    if !has_joined {
-        fs::create_dir_all(&dir)?;
-        utils::AtomicFile::new(&marker).write(MEASURED)?;
-    }
-    match fs::read(marker) {
-        Ok(content) if content.trim_ascii().is_empty() => Ok(DefaultReservations::Proportional),
-        Ok(_) => Ok(DefaultReservations::Measured),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(DefaultReservations::Disabled),
-        Err(error) => Err(error),
     }
 }
 
@@ -123,15 +101,5 @@ mod tests {
         assert_eq!(used_and_total_memory("MemTotal:  4 kB\nMemFree: 1 kB\nMemAvailable:  3 kB"), Some((1024, 4096)));
         assert_eq!(used_and_total_memory("MemTotal:  4 kB"), None);
         assert_eq!(used_and_total_memory(""), None);
-    }
-
-    #[test]
-    fn only_new_nodes_get_default_reservations() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let start = |has_joined| default_reservations(dir.path(), has_joined).expect("writable");
-        assert_eq!(start(true), DefaultReservations::Disabled);
-        assert_eq!([start(false), start(true)], [DefaultReservations::Measured; 2]);
-        fs::write(dir.path().join("agent").join(DEFAULT_RESERVATIONS_FILE), "").expect("written");
-        assert_eq!(start(true), DefaultReservations::Proportional);
     }
 }

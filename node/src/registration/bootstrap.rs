@@ -14,7 +14,7 @@ use std::{
 };
 
 use api::{
-    cluster_api::{NodeJoinRequest, NodeJoinResponse, Trust, paths},
+    cluster_api::{NodeJoinRequest, NodeJoinResponse, paths},
     util::hollow,
 };
 use host::{paths::Paths, util::blocking::in_place};
@@ -34,7 +34,7 @@ use self::{
     identity::{Lifetime, first_der, lifetime},
     transport::post_verified,
 };
-use crate::{Config, Error, registration::server_list, state_files};
+use crate::{Config, Error, migrate, registration::server_list, state_files};
 
 /// Backoff bounds for retrying the servers.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
@@ -295,7 +295,7 @@ async fn request_certificate(
     request: &NodeJoinRequest,
 ) -> Result<NodeJoinResponse, JoinFailure> {
     let mut response = post_verified(None, server, token, paths::JOIN, request).await;
-    // If the server refuses, try again with the client certificate: a node that joined before node secrets existed
+    // If the server refuses, try again with the client certificate: a node whose secret is not recorded
     // has no other proof. It is not sent at first, since an expired one would fail the TLS handshake.
     if let (Err(JoinFailure::Fatal(_)), Some(current_identity)) = (&response, current_identity) {
         match post_verified(Some(current_identity), server, token, paths::JOIN, request).await {
@@ -310,10 +310,7 @@ async fn request_certificate(
 }
 
 /// One file, so that certificates and key are replaced atomically.
-const IDENTITY_FILE: &str = "identity.json";
-/// The files in which earlier releases stored the identity.
-const LEGACY_FILES: [&str; 4] = ["node.crt", "node.key", "ca.crt", "cluster.json"];
-const LEGACY_SERVING_FILE: &str = "serving.crt";
+pub(crate) const IDENTITY_FILE: &str = "identity.json";
 /// Generated once per machine; servers use it to recognize the node.
 const SECRET_FILE: &str = "secret";
 const NAME_FILE: &str = "node-name";
@@ -337,34 +334,16 @@ pub fn secret(dir: &Path) -> Result<String, Error> {
 fn load(dir: &Path) -> Result<Option<Identity>, Error> {
     let path = dir.join(IDENTITY_FILE);
     match fs::read(&path) {
-        Ok(bytes) => return Ok(serde_json::from_slice(&bytes).ok()),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(error) => return Err(Error::io("read", path)(error)),
+        Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => migrate::identity_in_separate_files(dir),
+        Err(error) => Err(Error::io("read", path)(error)),
     }
-    let read = |name: &str| state_files::read(dir, name);
-    let [certificate, key, ca, cluster] = LEGACY_FILES.map(read);
-    let (Some(certificate), Some(key), Some(ca), Some(cluster)) = (certificate?, key?, ca?, cluster?) else {
-        return Ok(None);
-    };
-    let serving = read(LEGACY_SERVING_FILE)?;
-    Ok(serde_json::from_str(&cluster).ok().map(|cluster| Identity {
-        certificate,
-        serving,
-        key,
-        ca,
-        trust: Trust::default(),
-        cluster,
-    }))
 }
 
 pub fn save(dir: &Path, identity: &Identity) -> Result<(), Error> {
     let text = serde_json::to_string_pretty(identity)
         .map_err(|error| Error::Internal(format!("encode the node's identity: {error}")))?;
-    state_files::write(dir, IDENTITY_FILE, &text)?;
-    for name in LEGACY_FILES.iter().chain([&LEGACY_SERVING_FILE]) {
-        let _ = fs::remove_file(dir.join(name));
-    }
-    Ok(())
+    state_files::write(dir, IDENTITY_FILE, &text)
 }
 
 #[cfg(test)]

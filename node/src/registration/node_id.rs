@@ -4,8 +4,6 @@
 //! kernel object that the node creates.
 
 use std::{
-    fs,
-    io::{self, Write},
     net::SocketAddr,
     path::{Path, PathBuf},
 };
@@ -19,8 +17,8 @@ use crate::{Error, state_files};
 
 /// The ID file in the identity directory.
 pub(crate) const FILE: &str = "id";
-/// Monitoring agents recognize the processes of pods by it. A stored name may lack it.
-const CGROUP_MARK: &str = "-kubepods";
+/// Monitoring agents recognize the processes of pods by it.
+pub(crate) const CGROUP_MARK: &str = "-kubepods";
 /// The file that records the agent's listen address.
 const ADDRESS_FILE: &str = "address";
 
@@ -50,25 +48,6 @@ pub fn load_or_create(dir: &Path, inputs: &IdInputs<'_>) -> Result<NodeId, Error
         tracing::warn!(error = with_causes(&error), "failed to persist the node ID");
     }
     Ok(node_id)
-}
-
-/// Adds [`CGROUP_MARK`] to the cgroup of an earlier release. Call it only while that cgroup does not exist, as after a
-/// reboot: all pods stay under one ceiling, and every release finds them through the file.
-pub fn mark_cgroup(dir: &Path, node_id: &mut NodeId) -> io::Result<()> {
-    let Some((name, id)) = node_id.cgroup.rsplit_once('-').filter(|(name, _)| !name.ends_with(CGROUP_MARK)) else {
-        return Ok(());
-    };
-    let cgroup = format!("{name}{CGROUP_MARK}-{id}");
-    let path = dir.join(FILE);
-    let next = path.with_extension("next");
-    let mut file = fs::File::create(&next)?;
-    writeln!(file, "{cgroup}")?;
-    // Local volumes take it for the time of the installation.
-    file.set_modified(fs::metadata(&path)?.modified()?)?;
-    file.sync_all()?;
-    fs::rename(next, path)?;
-    node_id.cgroup = cgroup;
-    Ok(())
 }
 
 /// Returns the ID stored in `dir`, if any.
@@ -106,6 +85,8 @@ fn parse(text: &str) -> Option<NodeId> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -131,20 +112,5 @@ mod tests {
         let full = tmp.path().join("full");
         fs::create_dir_all(full.join("id.next")).expect("made");
         assert_eq!(load_or_create(&full, &inputs).expect("an id"), first);
-    }
-
-    #[test]
-    fn cgroup_of_an_earlier_release_is_marked_once() {
-        let tmp = tempfile::tempdir().expect("a directory");
-        fs::write(tmp.path().join(FILE), "a-1f2e3d4c\n").expect("written");
-        let modified = || fs::metadata(tmp.path().join(FILE)).and_then(|meta| meta.modified()).expect("a time");
-        let installed = modified();
-        let mut node_id = load(tmp.path()).expect("an id");
-        for _ in 0..2 {
-            mark_cgroup(tmp.path(), &mut node_id).expect("marked");
-            assert_eq!(node_id.cgroup, "a-kubepods-1f2e3d4c");
-            assert_eq!(load(tmp.path()).as_ref(), Some(&node_id));
-            assert_eq!(modified(), installed);
-        }
     }
 }

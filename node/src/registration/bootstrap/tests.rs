@@ -1,6 +1,6 @@
 use std::{os::unix::fs::PermissionsExt, sync::Arc};
 
-use api::cluster_api::NodeNetwork;
+use api::cluster_api::{NodeNetwork, Trust};
 use rcgen::{BasicConstraints, CertifiedIssuer, IsCa};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 
@@ -125,22 +125,13 @@ fn certificate_and_key_are_replaced_together() {
     let (old, next) = (issued("n1", "192.0.2.1"), issued("n1", "192.0.2.1"));
     let key = || load(tmp.path()).expect("readable").map(|stored| (stored.certificate, stored.key));
     let cert_and_key = |identity: &Identity| Some((identity.certificate.clone(), identity.key.clone()));
-    let cluster = serde_json::to_string(&old.cluster).expect("JSON");
-    for (name, text) in LEGACY_FILES.iter().zip([&old.certificate, &old.key, &old.ca, &cluster]) {
-        fs::write(tmp.path().join(name), text).expect("written");
-    }
-    assert_eq!(key(), cert_and_key(&old), "an earlier version's files");
-    // Simulate a failed write at each file: a directory in place of its temporary file, `<name>.next`.
-    let files = [IDENTITY_FILE, LEGACY_SERVING_FILE].into_iter().chain(LEGACY_FILES);
-    let blocked: Vec<_> = files.map(|name| tmp.path().join(format!("{name}.next"))).collect();
-    for path in &blocked {
-        fs::create_dir(path).expect("made");
-        assert!([cert_and_key(&old), cert_and_key(&next)].contains(&{
-            let _ = save(tmp.path(), &next);
-            key()
-        }));
-        fs::remove_dir(path).expect("removed");
-    }
+    save(tmp.path(), &old).expect("saved");
+    // Simulate a failed write: a directory in place of the temporary file.
+    let blocked = tmp.path().join(format!("{IDENTITY_FILE}.next"));
+    fs::create_dir(&blocked).expect("made");
+    assert!(save(tmp.path(), &next).is_err());
+    assert_eq!(key(), cert_and_key(&old));
+    fs::remove_dir(&blocked).expect("removed");
     save(tmp.path(), &next).expect("saved");
     assert_eq!((key(), fs::read_dir(tmp.path()).expect("a directory").count()), (cert_and_key(&next), 1));
 }
@@ -228,7 +219,7 @@ async fn reports_join_outcomes() {
         (moved.path(), None, "new"),
         (new.path(), None, "give --token"),
         (renamed.path(), None, "start it with --node-name host"),
-        // It joined before node secrets existed, and its IP has changed.
+        // It has no node secret, and its IP has changed.
         (tmp.path(), Some(token(&ca)), "new"),
         (new.path(), Some(token(&other)), "belongs to a different cluster than the token"),
     ] {
