@@ -23,9 +23,9 @@ use std::{
 use kinds::status::Status;
 use tokio::{
     sync::{Mutex, OnceCell, Semaphore, watch},
-    task::spawn_blocking,
     time::sleep,
 };
+use utils::spawn_blocking;
 
 use self::{
     log::Log,

@@ -77,11 +77,8 @@ use shared::{
     avoided_nodes::AvoidedNodes,
     last_known::{LastKnown, SERVER_GRACE},
 };
-use tokio::{
-    sync::watch,
-    task::{JoinSet, spawn_blocking},
-    time::timeout,
-};
+use tokio::{sync::watch, task::JoinSet, time::timeout};
+use utils::spawn_blocking;
 
 use crate::{
     connectivity::{api_server, prober::Prober},

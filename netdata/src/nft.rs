@@ -35,9 +35,9 @@ use nix::{
 };
 use tokio::{
     process::{Child, Command},
-    task::spawn_blocking,
     time::timeout,
 };
+use utils::spawn_blocking;
 
 use self::{
     batch::{Batch, Table},

@@ -278,7 +278,7 @@ impl Agent {
         if is_host_shutting_down {
             ingress_proxy::control::stop(&self.config.run_dir).await;
             let storage = self.paths.storage();
-            let _ = tokio::task::spawn_blocking(move || files::epoch::record_clean_stop(&storage)).await;
+            let _ = utils::spawn_blocking(move || files::epoch::record_clean_stop(&storage)).await;
         }
     }
 
@@ -303,7 +303,7 @@ impl Agent {
         let mut tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.shutdown().await;
         if let Some(history) = self.history.clone() {
-            let _ = tokio::task::spawn_blocking(move || history.save_at_shutdown()).await;
+            let _ = utils::spawn_blocking(move || history.save_at_shutdown()).await;
         }
     }
 }

@@ -144,7 +144,7 @@ pub async fn run(
                 None => Ok(()),
             }
         };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(work).await {
+        if let Ok(Err(error)) = utils::spawn_blocking(work).await {
             // The next tick tries again.
             tracing::warn!(%error, "failed to garbage collect images");
         }

@@ -127,7 +127,7 @@ impl Network {
     ) -> Option<T> {
         let names = self.named_netns.clone()?;
         let uid = pod_uid.to_owned();
-        let result = tokio::task::spawn_blocking(move || change(&names, &uid)).await.ok()?;
+        let result = utils::spawn_blocking(move || change(&names, &uid)).await.ok()?;
         result.inspect_err(|error| tracing::warn!(pod = pod_uid, %error, "failed to update /var/run/netns")).ok()
     }
 

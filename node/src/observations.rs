@@ -14,8 +14,8 @@ use k8s_openapi::api::core::v1::Pod;
 use netdata::{Netdata, host::listeners::listening_sockets};
 use runtime::Runtime;
 use shared::ingress_proxy;
-use tokio::{task::spawn_blocking, time::timeout};
-use utils::with_causes;
+use tokio::time::timeout;
+use utils::{spawn_blocking, with_causes};
 
 use crate::{history::Selector, server::KubeletState};
 

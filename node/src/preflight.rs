@@ -55,7 +55,7 @@ pub struct Requirement {
 /// Fails if the host cannot be a node.
 pub async fn check() -> Result<(), Error> {
     // Check again on failure: the problem may have been fixed since the cached result.
-    let result = tokio::task::spawn_blocking(|| ensure(cached_checks()).or_else(|_| ensure(&run_checks()))).await;
+    let result = utils::spawn_blocking(|| ensure(cached_checks()).or_else(|_| ensure(&run_checks()))).await;
     result.map_err(|error| Error::Internal(format!("run preflight checks: {error}")))?
 }
 
@@ -65,7 +65,7 @@ pub async fn check_families(mut families: impl Iterator<Item = Family>) -> Resul
     if !families.any(|family| family == Family::V6) {
         return Ok(());
     }
-    let result = tokio::task::spawn_blocking(|| ensure(&check_ipv6())).await;
+    let result = utils::spawn_blocking(|| ensure(&check_ipv6())).await;
     result.map_err(|error| Error::Internal(format!("run IPv6 preflight checks: {error}")))?
 }
 
@@ -83,7 +83,7 @@ pub async fn check_disk(data_dir: &Path) -> Result<(), Error> {
             result => result,
         }
     };
-    let result = tokio::task::spawn_blocking(check).await;
+    let result = utils::spawn_blocking(check).await;
     let result = result.map_err(|error| Error::Internal(format!("check the data directory: {error}")))?;
     result.map_err(|error| {
         Error::Refused(format!(
@@ -149,7 +149,7 @@ fn check_ipv6() -> Vec<Requirement> {
 /// Runs the quick checks and starts the rest in the background. A later [`check`] in this process waits for them.
 pub fn begin() -> Result<(), Error> {
     ensure(&quick_checks())?;
-    tokio::task::spawn_blocking(cached_checks);
+    utils::spawn_blocking(cached_checks);
     Ok(())
 }
 

@@ -204,14 +204,14 @@ pub async fn remove_node_state(
             Pods::Delete => volumes::remove(&paths.pods()),
         }
     };
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(release_volumes).await {
+    if let Ok(Err(error)) = utils::spawn_blocking(release_volumes).await {
         failures.push(format!("failed to remove volumes: {error}"));
     }
     if let Err(error) = network.await {
         failures.push(format!("failed to remove the pod network: {}", with_causes(&error)));
     }
     let (runtime, run_dir) = (runtime.clone(), run_dir.to_owned());
-    let removed = tokio::task::spawn_blocking(move || {
+    let removed = utils::spawn_blocking(move || {
         runtime.remove_node_resources()?;
         // Remove the lock last, and the directory only if it is empty.
         let _ = fs::remove_file(run_dir.join(dir_lock::FILE));

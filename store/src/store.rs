@@ -179,7 +179,7 @@ impl Store {
     pub(crate) async fn open_with(parts: MemberParts) -> Result<Store, Error> {
         let (member_id, segment_bytes) = (parts.member_id, parts.sizes.segment_bytes);
         // Reading the disk blocks.
-        let started = tokio::task::spawn_blocking(move || raft::start(parts)).await;
+        let started = utils::spawn_blocking(move || raft::start(parts)).await;
         let (MemberHandles { shared, inbox, receiver, ready }, runner) =
             started.map_err(|error| Error::Fatal { reason: error.to_string() })??;
         let permits = Arc::new(Semaphore::new(total_permits()));
@@ -653,7 +653,7 @@ impl Store {
     pub async fn set_epoch(&self, epoch: u64) -> Result<(), Error> {
         self.shared.check_open()?;
         if let Some(dir) = self.dir.clone().filter(|_| epoch != self.epoch()) {
-            let written = tokio::task::spawn_blocking(move || members::write_epoch(&dir, epoch)).await;
+            let written = utils::spawn_blocking(move || members::write_epoch(&dir, epoch)).await;
             written.map_err(|_| Error::Closed)??;
         }
         self.shared.epoch.store(epoch, Ordering::Release);

@@ -62,7 +62,7 @@ pub async fn run(app: Arc<App>) {
         let mut errors: BTreeSet<String> = BTreeSet::new();
         let root = dir.clone();
         // A link may lead to a large tree or a slow file system.
-        let Ok(scan) = tokio::task::spawn_blocking(move || Scan::of(&root)).await else { return };
+        let Ok(scan) = utils::spawn_blocking(move || Scan::of(&root)).await else { return };
         app.cluster.report.has_manifests.store(!scan.found.is_empty(), Ordering::Relaxed);
         for file in skipped.update(scan.skipped.keys().cloned().collect()) {
             tracing::warn!(file = %file.display(), "skipping manifest: {}", scan.skipped[&file]);
@@ -154,7 +154,7 @@ async fn apply(app: &App, path: &Path, progress: &mut Progress) {
 
 async fn read(path: &Path, progress: &mut Progress) {
     let file = path.to_owned();
-    let Ok(result) = tokio::task::spawn_blocking(move || parse::objects(&file)).await else { return };
+    let Ok(result) = utils::spawn_blocking(move || parse::objects(&file)).await else { return };
     progress.errors = Vec::from_iter(result.as_ref().err().map(ToString::to_string));
     progress.pending = match result {
         Ok(objects) if objects.is_empty() => {

@@ -82,7 +82,7 @@ impl Snapshots {
         self.store.read_barrier().await.map_err(|error| error.to_string())?;
         let Snapshots { data_dir, store, .. } = self.clone();
         let take = move || Ok(Snapshot { store: store.export(), keys: SnapshotKeys::load(&data_dir)? });
-        tokio::task::spawn_blocking(take).await.map_err(|error| error.to_string())?
+        utils::spawn_blocking(take).await.map_err(|error| error.to_string())?
     }
 }
 

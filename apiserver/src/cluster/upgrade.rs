@@ -16,7 +16,8 @@ use axum::body::Body;
 use http::{Request, Response, StatusCode};
 use kinds::status::{Reason, Status};
 use store::WatchError;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
+use utils::spawn_blocking;
 
 use self::{binary_dir::Digest, records::StoredUpgrade};
 use crate::{

@@ -361,7 +361,7 @@ async fn build_large(
         drop(guard);
         io::Result::Ok(document)
     };
-    match tokio::task::spawn_blocking(build).await {
+    match utils::spawn_blocking(build).await {
         Ok(Ok(document)) => Ok(document),
         Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => Err(Status::no_such_resource()),
         Ok(Err(error)) => Err(Status::internal(error)),

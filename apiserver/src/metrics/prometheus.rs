@@ -5,8 +5,7 @@ use std::sync::Arc;
 use api::metrics::{MetricType, MetricsPage};
 use axum::body::Body;
 use http::{Response, StatusCode};
-use tokio::task::spawn_blocking;
-use utils::process::Usage;
+use utils::{process::Usage, spawn_blocking};
 
 use super::{healthz, status, storage};
 use crate::{

@@ -40,6 +40,6 @@ pub async fn collect(
     if visible.is_empty() {
         return Ok(None);
     }
-    let counted = tokio::task::spawn_blocking(move || breakdown::largest(&snapshot, &visible, usage)).await;
+    let counted = utils::spawn_blocking(move || breakdown::largest(&snapshot, &visible, usage)).await;
     counted.map(Some).map_err(Status::internal)
 }

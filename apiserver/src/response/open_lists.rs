@@ -79,7 +79,7 @@ pub async fn run(open_lists: Arc<OpenLists>, storage: Arc<Storage>) {
             let store = storage.store.clone();
             let max_bytes = utils::memory::fit(MAX_PINNED_BYTES);
             let check = move || open_lists.end_outdated(&store, clock::instant(), max_bytes);
-            if let Ok(count @ 1..) = tokio::task::spawn_blocking(check).await {
+            if let Ok(count @ 1..) = utils::spawn_blocking(check).await {
                 tracing::info!(count, "ended slowly read lists whose objects have been replaced or deleted");
             }
         }

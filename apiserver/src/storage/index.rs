@@ -121,7 +121,7 @@ impl<I: Index> WatchedIndex<I> {
             let _guard = self.rebuild_lock.lock().await;
             if self.lock().is_none() {
                 let store = Arc::clone(store);
-                let built = tokio::task::spawn_blocking(move || State::new(&store)).await;
+                let built = utils::spawn_blocking(move || State::new(&store)).await;
                 *self.lock() = Some(built.map_err(Status::internal)??);
             }
         }

@@ -76,7 +76,7 @@ async fn untrusted_input_is_handled_within_bounds() {
     assert_eq!(cluster.call("POST", DEPLOYMENTS, json!({"metadata": {"name": "d"}, "spec": spec})).await.code, 201);
     let service = cluster.server.service(Identity::master("fuzz"));
     assert!(SERVER.set((Handle::current(), service)).is_ok(), "only one test sets the server");
-    tokio::task::spawn_blocking(|| ::fuzz::run(TARGETS)).await.unwrap();
+    utils::spawn_blocking(|| ::fuzz::run(TARGETS)).await.unwrap();
 }
 
 /// Guards against quadratic validation: one large object may cost little more than the same items in small objects.

@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use http::{Request, Response, StatusCode};
 use kinds::status::{Reason, Status};
 use serde_json::json;
-use tokio::task::spawn_blocking;
+use utils::spawn_blocking;
 
 use super::{
     query::{self, Filter, Listing},

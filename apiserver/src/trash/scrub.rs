@@ -2,8 +2,8 @@
 
 use std::{fs, time::Duration};
 
-use tokio::{task::spawn_blocking, time::sleep};
-use utils::AtomicFile;
+use tokio::time::sleep;
+use utils::{AtomicFile, spawn_blocking};
 
 use crate::{app::App, replicated_log::record::Cursor};
 

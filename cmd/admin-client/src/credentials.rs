@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use reporting::Result;
-use tokio::{sync::Mutex, task::spawn_blocking};
+use tokio::sync::Mutex;
+use utils::spawn_blocking;
 
 use crate::KubeContext;
 

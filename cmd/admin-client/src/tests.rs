@@ -279,6 +279,6 @@ async fn download_is_a_stream_whose_early_end_is_an_error() {
         drop(connection);
         download.read_to_end(&mut Vec::new())
     };
-    let error = tokio::task::spawn_blocking(read).await.unwrap().unwrap_err();
+    let error = utils::spawn_blocking(read).await.unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::ConnectionAborted);
 }

@@ -13,7 +13,8 @@ use futures_util::{StreamExt, TryStreamExt};
 use reporting::{Cause, Context, Reporter, Result, bail, ensure};
 use reqwest::{Body, Method, StatusCode};
 use serde_json::Value;
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
+use utils::spawn_blocking;
 use volume_protocol::{
     Frame, Request, Summary,
     handle::Handle,

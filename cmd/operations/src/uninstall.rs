@@ -112,7 +112,7 @@ pub async fn remove_data(
         own.splice(index..=index, workers::removable_entries(&data_dir)?);
     }
     let dir = data_dir.clone();
-    let removed = tokio::task::spawn_blocking(move || node::uninstall::remove_entries(&dir, &own, retained)).await?;
+    let removed = utils::spawn_blocking(move || node::uninstall::remove_entries(&dir, &own, retained)).await?;
     removed.with_context(|| format!("remove {display_path}"))?;
     if is_dev {
         volumes.set_aside(&data_dir, reporter);

@@ -74,7 +74,7 @@ impl Reporter {
         work: impl FnOnce(&Reporter) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let reporter = self.clone();
-        tokio::task::spawn_blocking(move || work(&reporter)).await?
+        utils::spawn_blocking(move || work(&reporter)).await?
     }
 
     /// Reports a step that has no byte count while `work` runs.

@@ -7,7 +7,7 @@ mod maintain;
 mod record;
 mod restore;
 
-use tokio::task::spawn_blocking;
+use utils::spawn_blocking;
 
 use crate::cli::flags::backup::BackupAction;
 

@@ -22,10 +22,10 @@ pub async fn run(flags: flags::Report) -> Result<()> {
     let is_isolated = isolated_cluster(&data_dir).is_some();
     // Inside a rootless cluster, as with `dev exec`, this process is root and checks the node.
     let preflight = if node::preflight::is_root() {
-        tokio::task::spawn_blocking(move || node::preflight::report(&data_dir))
+        utils::spawn_blocking(move || node::preflight::report(&data_dir))
     } else {
         let data_dir = if flags.server.cluster.is_selected() { data_dir } else { default_dev_dir() };
-        tokio::task::spawn_blocking(move || prerequisites::report(&data_dir))
+        utils::spawn_blocking(move || prerequisites::report(&data_dir))
     };
     let is_remote = flags.server.kubeconfig.is_some() || flags.server.context.is_some();
     let selected = is_remote.then(|| flags.server.connect(Effect::Read).map_err(|error| one_line(&error).into()));

@@ -89,10 +89,10 @@ async fn check_machine(data_dir: &Path) -> Result<()> {
     let data_dir = data_dir.to_owned();
     if let Some(run_dir) = node::uninstall::run_dir(&data_dir)? {
         let data_dir = data_dir.clone();
-        let checked = tokio::task::spawn_blocking(move || node::preflight::check_old_pods(&data_dir, &run_dir)).await?;
+        let checked = utils::spawn_blocking(move || node::preflight::check_old_pods(&data_dir, &run_dir)).await?;
         checked.context("nothing was changed")?;
     }
-    let mut unmet = tokio::task::spawn_blocking(move || node::preflight::report(&data_dir)).await?;
+    let mut unmet = utils::spawn_blocking(move || node::preflight::report(&data_dir)).await?;
     unmet.retain(|requirement| requirement.state.is_err());
     out!("{}", check::format_requirements(&unmet));
     ensure!(

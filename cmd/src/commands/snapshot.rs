@@ -19,7 +19,7 @@ use operations::snapshot::{
     s3::RemoteFile,
 };
 use store::SnapshotSummary;
-use tokio::task::spawn_blocking;
+use utils::spawn_blocking;
 
 use crate::cli::{
     cluster_choice::Effect,

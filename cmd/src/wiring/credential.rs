@@ -114,7 +114,7 @@ async fn discover(secret: &str, servers: &[String]) -> Result<String> {
 
 async fn derive(secret: &str, ca_hash: String) -> Result<BoundSecret> {
     let secret = secret.to_owned();
-    Ok(tokio::task::spawn_blocking(move || BoundSecret::derive(&secret, &ca_hash)).await?)
+    Ok(utils::spawn_blocking(move || BoundSecret::derive(&secret, &ca_hash)).await?)
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ async fn run(interval: Duration) {
         let is_live = NODE_CHECK.lock().as_ref().is_none_or(|check| check());
         if is_live {
             // Sending blocks while systemd's queue is full. Joining fails only when the runtime shuts down.
-            let _ = tokio::task::spawn_blocking(sd_notify::keep_alive).await;
+            let _ = utils::spawn_blocking(sd_notify::keep_alive).await;
         } else {
             tracing::error!("the pod manager is stalled; not notifying the systemd watchdog");
         }

@@ -18,10 +18,10 @@ use netdata::{Dual, vip::Candidate};
 use store::Store;
 use tokio::{
     sync::watch,
-    task::{JoinSet, spawn_blocking},
+    task::JoinSet,
     time::{sleep, timeout},
 };
-use utils::AtomicFile;
+use utils::{AtomicFile, spawn_blocking};
 
 pub use self::validation::validate;
 use super::control_plane::ControlPlane;

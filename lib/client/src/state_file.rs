@@ -15,8 +15,7 @@ use std::{
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
-use tokio::task::spawn_blocking;
-use utils::AtomicFile;
+use utils::{AtomicFile, spawn_blocking};
 
 const FORMAT: &str = "minik8s-state-v1";
 /// Enough for 50,000 Services with ten endpoints each.

@@ -2,6 +2,7 @@
 
 mod atomic_file;
 pub mod backoff;
+mod blocking_task;
 pub mod connection_limits;
 mod error_chain;
 pub mod fd_passing;
@@ -24,6 +25,7 @@ pub mod user_namespace;
 
 pub use atomic_file::AtomicFile;
 pub use backoff::Backoff;
+pub use blocking_task::{BlockingTask, spawn_blocking};
 pub use error_chain::with_causes;
 pub use fnv::fnv;
 pub use opaque_error::OpaqueError;

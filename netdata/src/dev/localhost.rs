@@ -16,10 +16,8 @@ use client::Client;
 use ingress_config::is_served;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use shared::views::service::{Protocol, Service, ServiceKind, TrafficPolicy};
-use tokio::{
-    task::{JoinSet, spawn_blocking},
-    time::sleep,
-};
+use tokio::{task::JoinSet, time::sleep};
+use utils::spawn_blocking;
 
 use super::{network::Network, relay::Relay};
 

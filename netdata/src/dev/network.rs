@@ -8,11 +8,11 @@ use std::{
 
 use api::net::ip_family::Family;
 use socket2::Socket;
-use tokio::{
-    net::{TcpListener, TcpSocket, TcpStream, UdpSocket},
-    task::spawn_blocking,
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
+use utils::{
+    connection_limits::{self, Client},
+    spawn_blocking,
 };
-use utils::connection_limits::{self, Client};
 
 use super::{
     host_sockets::{HostSockets, Kind},

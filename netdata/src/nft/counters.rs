@@ -16,7 +16,7 @@ use rtnetlink::{
     packet_core::{DefaultNla, parse_ip, parse_string, parse_u16_be, parse_u64_be},
     sys::protocols::NETLINK_NETFILTER,
 };
-use tokio::task::spawn_blocking;
+use utils::spawn_blocking;
 
 use crate::{
     error::{Error, Result},

@@ -43,8 +43,7 @@ use plan::Identity;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkWireguard, packet_route::route::RouteAttribute};
 use selection::{Scope, Selection};
 use socket::Socket;
-use tokio::task::spawn_blocking;
-use utils::AtomicFile;
+use utils::{AtomicFile, spawn_blocking};
 
 use crate::{
     Config,

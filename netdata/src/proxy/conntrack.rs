@@ -158,7 +158,7 @@ pub async fn delete_unanswered_in_background(endpoint_ips: BTreeSet<IpAddr>) {
 
 /// Deletes flows on a blocking thread. Failures are only logged, since the entries expire within minutes.
 async fn in_background(deletion: impl FnOnce() -> Result<usize> + Send + 'static) {
-    match tokio::task::spawn_blocking(deletion).await {
+    match utils::spawn_blocking(deletion).await {
         Ok(Ok(0)) | Err(_) => {}
         Ok(Ok(count)) => tracing::debug!(count, "deleted stale conntrack entries"),
         Ok(Err(error)) => {

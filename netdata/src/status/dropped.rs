@@ -3,7 +3,8 @@
 use std::{net::IpAddr, time::Duration};
 
 use client::events::EventNote;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
+use utils::spawn_blocking;
 
 use crate::{
     Config,

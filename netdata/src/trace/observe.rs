@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use api::net::ip_family::HasIpFamily;
 use shared::network_policy::Direction;
-use tokio::{runtime::Handle, task::spawn_blocking};
+use tokio::runtime::Handle;
+use utils::spawn_blocking;
 
 use super::{Host, Lookups, Packet, TraceRequest, TraceResult};
 use crate::{

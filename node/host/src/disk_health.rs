@@ -24,9 +24,9 @@ use rustix::{
 };
 use tokio::{
     sync::watch,
-    task::spawn_blocking,
     time::{sleep, timeout},
 };
+use utils::spawn_blocking;
 
 use crate::paths::Paths;
 

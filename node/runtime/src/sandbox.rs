@@ -90,7 +90,7 @@ impl Runtime {
         }
         in_place(|| fs::create_dir_all(&spec.log_dir)).map_err(Error::io("create directory", &spec.log_dir))?;
         let runtime = self.clone();
-        let created = tokio::task::spawn_blocking(move || runtime.create_pod_cgroup(&spec).map(|()| spec)).await;
+        let created = utils::spawn_blocking(move || runtime.create_pod_cgroup(&spec).map(|()| spec)).await;
         let spec = created.map_err(|e| Error::io("create the cgroup of", dir)(io::Error::other(e)))??;
         let listener = shim_client::listen(dir).map_err(Error::io("listen in", dir))?;
         let mut connection = ShimConnection::connect(dir).map_err(Error::io("connect to the shim in", dir))?;
@@ -211,7 +211,7 @@ impl Runtime {
         self.shut_down(&dir).await;
         let (runtime, uid) = (self.clone(), pod_uid.to_owned());
         let work = move || runtime.clean_up(&uid);
-        tokio::task::spawn_blocking(work).await.map_err(|e| Error::io("remove", &dir)(io::Error::other(e)))?
+        utils::spawn_blocking(work).await.map_err(|e| Error::io("remove", &dir)(io::Error::other(e)))?
     }
 
     async fn shut_down(&self, dir: &Path) {

@@ -45,7 +45,7 @@ impl Runtime {
         if let Some(pid) = template.process.id() {
             // Runs while the pod gets its namespaces and network, before its first container joins a cgroup.
             let runtime = self.clone();
-            tokio::task::spawn_blocking(move || {
+            utils::spawn_blocking(move || {
                 runtime.inner.host_features.cgroups.warm_up_migration(&runtime.shim_cgroup(), pid);
             });
         }

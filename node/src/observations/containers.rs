@@ -27,7 +27,8 @@ use host::{
 use image::{Access, Image, ImageStore};
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec, VolumeMount};
 use runtime::{ContainerId, ContainerPhase, Runtime, UserSpec};
-use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
+use tokio::{sync::Semaphore, time::timeout};
+use utils::spawn_blocking;
 
 use self::filesystem::{Filesystem, Volume};
 use crate::{

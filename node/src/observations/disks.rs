@@ -18,8 +18,8 @@ use host::{disk::Disk, mounts::LocalFilesystems, paths::Paths, project_quota, ut
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use parking_lot::Mutex;
 use shared::storage::{capacity_bytes, claim_ref};
-use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
-use utils::file_system;
+use tokio::{sync::Semaphore, time::timeout};
+use utils::{file_system, spawn_blocking};
 
 use crate::{
     server::KubeletState,

@@ -509,7 +509,7 @@ async fn remove_orphan(context: &Context, uid: &str) -> Result<(), String> {
         crate::volumes::lost_and_found::rescue(&paths, &dir, None)?;
         crate::volumes::remove(&dir)
     };
-    let files = tokio::task::spawn_blocking(remove).await;
+    let files = utils::spawn_blocking(remove).await;
     files.map_err(|error| error.to_string())?.map_err(|error| format!("remove its files: {error}"))
 }
 

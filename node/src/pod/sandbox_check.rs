@@ -6,8 +6,8 @@ use client::events::EventNote;
 use k8s_openapi::api::core::v1::Pod;
 use netdata::podnet::cni::PodNetworkStatus;
 use runtime::SandboxState;
-use tokio::{task::spawn_blocking, time::timeout};
-use utils::with_causes;
+use tokio::time::timeout;
+use utils::{spawn_blocking, with_causes};
 
 use super::{
     actions::{Outcome, uid, within_pod_cidrs},

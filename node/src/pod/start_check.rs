@@ -17,7 +17,8 @@ use shared::port_grant::{
     Port, SYSTEM_NAMESPACE, allows_shared_ports,
     reservations::{self, Reservations},
 };
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
+use utils::spawn_blocking;
 
 use crate::context::Context;
 

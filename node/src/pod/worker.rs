@@ -753,7 +753,7 @@ impl Worker {
         let history = self.context.history.clone().filter(|_| !self.context.eviction.is_disk_low());
         self.status_sync.update(&pod, &self.state, &self.context.node.ips, Timestamp::now());
         let status = self.status_sync.current().clone();
-        let removed = tokio::task::spawn_blocking(move || {
+        let removed = utils::spawn_blocking(move || {
             if let Some(history) = history {
                 history.keep_logs(&pod, &status);
             }

@@ -19,10 +19,8 @@ use shared::{
     port_grant::Port,
     views::service::{Protocol, Service},
 };
-use tokio::{
-    task::spawn_blocking,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
+use utils::spawn_blocking;
 
 pub const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(180);
 /// The kernel announces no new listener. A change of a Service also starts a scan.

@@ -38,7 +38,7 @@ enum Content {
 pub(super) async fn handle(State(kubelet): State<KubeletState>, uri: Uri) -> Response {
     let relative = percent_decode_str(uri.path().strip_prefix("/logs/").unwrap_or_default()).decode_utf8_lossy();
     let path = Path::new(HOST_LOG_DIR).join(relative.trim_start_matches('/'));
-    let content = tokio::task::spawn_blocking(move || open(&kubelet.paths.kubelet(), &path)).await;
+    let content = utils::spawn_blocking(move || open(&kubelet.paths.kubelet(), &path)).await;
     match content.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
         Ok(Content::Directory(names)) => Html(listing(&names)).into_response(),
         Ok(Content::File(file)) => ([(header::CONTENT_TYPE, "text/plain")], file_body(file)).into_response(),

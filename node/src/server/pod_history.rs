@@ -7,7 +7,7 @@ use axum::{
 };
 use jiff::Timestamp;
 use serde::Serialize;
-use tokio::task::spawn_blocking;
+use utils::spawn_blocking;
 
 use super::{KubeletState, logs, query, query_flag, query_value};
 use crate::{history::Selector, logs::Reader};

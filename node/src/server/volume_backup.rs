@@ -9,7 +9,8 @@ use axum::{Router, body::Body, extract::State, routing::post};
 use files::{epoch::Epoch, walk};
 use futures_util::{StreamExt, TryStreamExt};
 use host::disk_health::DiskFaults;
-use tokio::{sync::watch, task::spawn_blocking, time::timeout};
+use tokio::{sync::watch, time::timeout};
+use utils::spawn_blocking;
 use volume_protocol::{Frame, Limits, Request, Restore, Summary, Volume, pipe, saved_files::SavedFiles};
 
 use super::{KubeletState, volume_move};

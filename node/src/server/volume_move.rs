@@ -16,8 +16,8 @@ use client::{ListParams, object};
 use files::pass::Pass;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use shared::storage::is_reclaimable;
-use tokio::{task::spawn_blocking, time::timeout};
-use utils::with_causes;
+use tokio::time::timeout;
+use utils::{spawn_blocking, with_causes};
 use volume_protocol::{
     moves::{Message, Move, Reply, Request, Sink, SourceStep, TargetStep},
     pipe,

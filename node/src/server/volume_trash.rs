@@ -11,7 +11,8 @@ use axum::{
     routing::post,
 };
 use futures_util::stream;
-use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
+use tokio::{sync::Semaphore, time::timeout};
+use utils::spawn_blocking;
 
 use super::KubeletState;
 use crate::volumes::trash::{

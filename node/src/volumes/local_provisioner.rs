@@ -16,8 +16,8 @@ use host::paths::Paths;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::json;
 use shared::storage::is_reclaimable;
-use tokio::task::{JoinError, spawn_blocking};
-use utils::with_causes;
+use tokio::task::JoinError;
+use utils::{spawn_blocking, with_causes};
 
 use crate::volumes::{
     backup::staging,

@@ -14,7 +14,8 @@ use host::paths::StorageDirs;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use serde_json::json;
 use shared::storage::claim_of;
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
+use utils::spawn_blocking;
 
 use super::{
     backup::{location::installed_at, unpack::has_data},

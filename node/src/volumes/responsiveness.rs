@@ -13,7 +13,8 @@ use api::well_known::LOCAL_PROVISIONER;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use parking_lot::Mutex;
 use shared::storage::claim_of;
-use tokio::{sync::watch, task::spawn_blocking, time::timeout};
+use tokio::{sync::watch, time::timeout};
+use utils::spawn_blocking;
 
 use super::{VolumeError, is_deferred};
 use crate::podenv::env::Sources;

@@ -31,9 +31,10 @@ use parking_lot::Mutex;
 use shared::storage::{capacity_bytes, claim_of, is_block};
 use tokio::{
     sync::{Notify, Semaphore, watch},
-    task::{AbortHandle, JoinSet, spawn_blocking},
+    task::{AbortHandle, JoinSet},
     time::{Instant, sleep},
 };
+use utils::spawn_blocking;
 
 use self::writers::StoppedWriters;
 use crate::{

@@ -81,7 +81,7 @@ pub async fn hash_kv(api: &Api, request: HashKvRequest) -> Result<HashKvResponse
 /// Hashes the keys. Members agree at the same revision, whatever history each retains.
 async fn hash_of(snapshot: &Snapshot) -> u32 {
     let snapshot = snapshot.clone();
-    let hashed = tokio::task::spawn_blocking(move || digest(&snapshot)).await;
+    let hashed = utils::spawn_blocking(move || digest(&snapshot)).await;
     hashed.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 

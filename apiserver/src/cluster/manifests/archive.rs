@@ -19,7 +19,8 @@ use http::{HeaderMap, Response, StatusCode};
 use kinds::status::{Reason, Status};
 use serde_json::json;
 use tar::{EntryType, Header};
-use tokio::{io::AsyncWriteExt, sync::mpsc, task::spawn_blocking, time::timeout};
+use tokio::{io::AsyncWriteExt, sync::mpsc, time::timeout};
+use utils::spawn_blocking;
 
 use crate::{
     cluster::{

@@ -478,7 +478,7 @@ async fn send_snapshot(cluster: &ClusterState, id: u64, url: &str, mut snapshot:
     let config = cluster.tls.borrow().peer_client.clone();
     let connection = connect_with(config, url, SNAPSHOT_TCP_USER_TIMEOUT).await?.to(id);
     let (chunks, body) = mpsc::channel(SNAPSHOT_CHUNKS);
-    let encoding = tokio::task::spawn_blocking(move || {
+    let encoding = utils::spawn_blocking(move || {
         // Ends early if the receiver is dropped.
         let is_complete = snapshot.write(|chunk| chunks.blocking_send(chunk)).is_ok();
         (snapshot, is_complete)

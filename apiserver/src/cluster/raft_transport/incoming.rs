@@ -107,7 +107,7 @@ pub async fn receive_snapshot(cluster: &ClusterState, request: Request<Body>) ->
     let (sender, chunks) = mpsc::channel(SNAPSHOT_CHUNKS);
     let store = cluster.store.raw().clone();
     let input = ChunkReader { chunks, current: Bytes::new() };
-    let storing = tokio::task::spawn_blocking(move || store.receive_snapshot(id, input));
+    let storing = utils::spawn_blocking(move || store.receive_snapshot(id, input));
     let forwarded = forward_chunks(body, sender).await;
     let stored = storing.await.map_err(io::Error::other).flatten();
     let bytes = forwarded?;

@@ -47,7 +47,7 @@ impl Derivations {
         let derivation = |secret: &String| {
             let (secret, ca_hash) = (secret.clone(), pki.join_token.ca_hash.clone());
             let derive = move || BoundSecret::derive(&secret, &ca_hash);
-            async move { tokio::task::spawn_blocking(derive).await.ok() }.boxed().shared()
+            async move { utils::spawn_blocking(derive).await.ok() }.boxed().shared()
         };
         Derivations {
             join_token: pki.join_token.clone(),

@@ -17,10 +17,9 @@ use kinds::status::Status;
 use store::{SnapshotSummary, Store};
 use tokio::{
     sync::mpsc,
-    task::spawn_blocking,
     time::{sleep, timeout},
 };
-use utils::{memory, text::size};
+use utils::{memory, spawn_blocking, text::size};
 
 use super::{Snapshot, Snapshots};
 

@@ -14,7 +14,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use http::{HeaderMap, Method};
 use nix::sys::statvfs::statvfs;
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
+use utils::spawn_blocking;
 
 use super::{certificates, local_report::VipState};
 use crate::{

@@ -20,9 +20,9 @@ use tokio::{
     fs,
     io::{AsyncWriteExt, BufWriter},
     sync::{Mutex, MutexGuard},
-    task::spawn_blocking,
     time::timeout,
 };
+use utils::spawn_blocking;
 
 use crate::util::{clock, random};
 

@@ -216,6 +216,6 @@ impl Command {
 /// The commands are written for a main thread: their futures need not be `Send`, and they parse large lists.
 async fn run_on_thread(client: AdminClient, command: Command, mode: Mode, output: Transcript) -> Result<(), String> {
     let run = move || Handle::current().block_on(Box::pin(command.run(client, mode, &Reporter::new(output))));
-    let result = tokio::task::spawn_blocking(run).await.unwrap_or_else(|error| Err(error.into()));
+    let result = utils::spawn_blocking(run).await.unwrap_or_else(|error| Err(error.into()));
     result.map_err(|error| one_line(&error))
 }

@@ -31,8 +31,9 @@ use operations::{
     unnamed_file,
 };
 use reporting::{Cause, Context, Event, Progress, Reporter, Result, bail, ensure};
-use tokio::{runtime::Handle, task::spawn_blocking};
+use tokio::runtime::Handle;
 use utils::{
+    spawn_blocking,
     text::{count, size},
     user::is_rootless,
 };

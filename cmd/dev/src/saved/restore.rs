@@ -26,8 +26,8 @@ use node::registration::bootstrap;
 use operations::snapshot::store_version;
 use reporting::{Context, Reporter, Result, bail, ensure};
 use store::Export;
-use tokio::{runtime::Handle, task::spawn_blocking};
-use utils::{text::escape, user::is_rootless};
+use tokio::runtime::Handle;
+use utils::{spawn_blocking, text::escape, user::is_rootless};
 
 use super::{
     archive::Archive,

@@ -17,7 +17,7 @@ use node::{
     volumes::local::VolumeDirectory,
 };
 use reporting::{Context, Reporter, Result, ensure};
-use tokio::task::spawn_blocking;
+use utils::spawn_blocking;
 
 use super::state::State;
 use crate::volumes;

@@ -22,7 +22,7 @@ use reporting::{Context, Progress, Reporter, Result};
 use reqwest::Method;
 use serde_json::Value;
 use store::SnapshotSummary;
-use tokio::task::spawn_blocking;
+use utils::spawn_blocking;
 use volume_protocol::handle::Handle;
 
 use super::{

@@ -15,8 +15,7 @@ use backup::{Location, Repository};
 use k8s_openapi::api::core::v1::ConfigMap;
 use reporting::{Context, Error, Reporter, Result};
 use reqwest::{Method, StatusCode};
-use tokio::task::spawn_blocking;
-use utils::{file_system, text::escape};
+use utils::{file_system, spawn_blocking, text::escape};
 
 use super::{repository::RepositoryConfig, schedule::last_backup};
 

@@ -20,8 +20,7 @@ use reporting::{Context, Error, Progress, Result, ensure};
 use reqwest::Method;
 use serde_json::Value;
 use tar::{EntryType, Header};
-use tokio::task::spawn_blocking;
-use utils::{memory, text::printable};
+use utils::{memory, spawn_blocking, text::printable};
 use volume_protocol::handle::NodeDir;
 
 use super::{manifest::SavedVolume, node_dirs::as_volume, shared_writer::SharedWriter};

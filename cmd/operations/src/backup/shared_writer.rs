@@ -5,7 +5,7 @@ use std::sync::Arc;
 use backup::{Backup, Entry, Volumes, Writer};
 use parking_lot::Mutex;
 use reporting::Result;
-use tokio::task::spawn_blocking;
+use utils::spawn_blocking;
 
 /// Dropping the last clone aborts the backup in the background.
 #[derive(Clone)]

@@ -202,6 +202,6 @@ mod tests {
             drop(unfinished);
             assert!(!data_dir.exists());
         };
-        tokio::task::spawn_blocking(test).await.unwrap();
+        utils::spawn_blocking(test).await.unwrap();
     }
 }

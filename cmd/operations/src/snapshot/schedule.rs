@@ -9,7 +9,7 @@ use apiserver::Snapshots;
 use jiff::Timestamp;
 use reporting::{Error, Result};
 use store::Revision;
-use tokio::task::spawn_blocking;
+use utils::spawn_blocking;
 
 use super::{TIME_FORMAT, directory, passphrase::Passphrase};
 use crate::attempts::Attempts;

@@ -16,7 +16,7 @@ use node::volumes::trash::protocol::{self, Entry, Request, Response};
 use reporting::{Cause, Context, Error, Progress, Reporter, Result, bail, ensure, one_line};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
-use tokio::task::spawn_blocking;
+use utils::spawn_blocking;
 
 use super::{
     bulk,

@@ -11,8 +11,10 @@ use operations::backup::{
 };
 use reporting::one_line;
 use serde_json::{Value, json};
-use tokio::task::spawn_blocking;
-use utils::text::{escape, size};
+use utils::{
+    spawn_blocking,
+    text::{escape, size},
+};
 
 use crate::cli::{
     flags::{Output, backup::VerifyBackups, repository::ListBackups},

@@ -100,7 +100,7 @@ impl Attachments {
         let temp_path = self.dir.join(format!(".{}", attachment.uid));
         let bytes = serde_json::to_vec(attachment);
         let write = move || AtomicFile::new(&path).temp_path(temp_path).mode(0o644).write(bytes?);
-        let written = tokio::task::spawn_blocking(write).await.map_err(|_| Error::Thread { task: "writes a file" })?;
+        let written = utils::spawn_blocking(write).await.map_err(|_| Error::Thread { task: "writes a file" })?;
         written.map_err(Error::file("write", self.dir.join(&attachment.uid)))
     }
 

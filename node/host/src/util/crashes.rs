@@ -21,7 +21,7 @@ use nix::{
     libc,
     sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, raise, sigaction},
 };
-use tokio::task::JoinHandle;
+use utils::BlockingTask;
 
 const FATAL_SIGNALS: [Signal; 5] = [Signal::SIGSEGV, Signal::SIGBUS, Signal::SIGFPE, Signal::SIGILL, Signal::SIGABRT];
 /// One crash may have had another cause, such as a lack of memory.
@@ -107,10 +107,10 @@ impl PodScope {
     }
 }
 
-/// Like Tokio's function, in the caller's scope.
-pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+/// Like [`utils::spawn_blocking`], in the caller's scope.
+pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> BlockingTask<T> {
     let scope = PodScope::current();
-    tokio::task::spawn_blocking(move || scope.enter(work))
+    utils::spawn_blocking(move || scope.enter(work))
 }
 
 fn install_handler(signal: Signal) -> Option<SigAction> {

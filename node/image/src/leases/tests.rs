@@ -218,7 +218,7 @@ async fn cancels_pull_without_waiters() {
     wait_until(&|| store.progress(&name).is_some_and(|p| p.done > 3 && p.total == 100_000)).await;
     // A pull does not block garbage collection.
     let other = open(tmp.path());
-    tokio::task::spawn_blocking(move || other.gc(&BTreeSet::new(), GcScope::Unused)).await.unwrap().unwrap();
+    utils::spawn_blocking(move || other.gc(&BTreeSet::new(), GcScope::Unused)).await.unwrap().unwrap();
     // The pull continues while one waiter remains.
     first.abort();
     let done = store.progress(&name).unwrap().done;

@@ -6,7 +6,8 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderMap, header};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
-use tokio::{sync::Semaphore, task::spawn_blocking};
+use tokio::sync::Semaphore;
+use utils::spawn_blocking;
 
 use super::{password::PasswordHash, secrets::SecretData};
 use crate::error::ProxyError;

@@ -245,7 +245,7 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use shared::ingress_proxy::control::is_served;
-    use tokio::task::spawn_blocking;
+    use utils::spawn_blocking;
 
     use super::*;
 

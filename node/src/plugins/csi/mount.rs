@@ -326,7 +326,7 @@ async fn apply_fs_group(pod: &Pod, target: &Path, group: u32) -> Result<(), Stri
     let on_root_mismatch = context.and_then(|it| it.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
     let target = target.to_owned();
     let result =
-        tokio::task::spawn_blocking(move || match on_root_mismatch && fs_tree::has_group_ownership(&target, group)? {
+        utils::spawn_blocking(move || match on_root_mismatch && fs_tree::has_group_ownership(&target, group)? {
             true => Ok(()),
             false => fs_tree::set_group_ownership(&target, group),
         });

@@ -42,7 +42,7 @@ pub async fn without_registry(
     }
     let controller = object::controller(pod)?;
     let dir = context.paths.pods();
-    let saved = tokio::task::spawn_blocking(move || checkpoint::load_all(&dir)).await.ok()?.ok()?;
+    let saved = utils::spawn_blocking(move || checkpoint::load_all(&dir)).await.ok()?.ok()?;
     let is_predecessor = |other: &Pod| {
         other.metadata.namespace == pod.metadata.namespace
             && object::controller(other).is_some_and(|owner| owner.uid == controller.uid)

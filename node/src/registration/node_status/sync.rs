@@ -133,7 +133,7 @@ pub async fn run(status_loop: StatusLoop, heartbeat: Arc<Heartbeat>) {
             let runtime = runtime.clone();
             let read = move || runtime.images().list().map(images).ok();
             tokio::select! {
-                found = tokio::task::spawn_blocking(read) => current.images = found.unwrap_or_default(),
+                found = utils::spawn_blocking(read) => current.images = found.unwrap_or_default(),
                 Ok(()) = disk_faults.changed() => continue,
             }
         }

@@ -19,8 +19,8 @@ use client::object;
 use host::{mounts, paths::Paths, util::blocking};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use shared::storage::{claim_of, claim_ref, is_block};
-use tokio::{task::spawn_blocking, time::timeout};
-use utils::with_causes;
+use tokio::time::timeout;
+use utils::{spawn_blocking, with_causes};
 use volume_protocol::{
     NodeDirs,
     handle::{Handle, NodeDir},

@@ -14,7 +14,8 @@ use host::util::pod_object::containers;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use parking_lot::Mutex;
 use shared::storage::capacity_bytes;
-use tokio::{sync::Notify, task::spawn_blocking, time::timeout};
+use tokio::{sync::Notify, time::timeout};
+use utils::spawn_blocking;
 
 use super::{
     MountedClaim, VolumeStatsLoop, file_system_stats,

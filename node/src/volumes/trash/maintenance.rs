@@ -12,8 +12,8 @@ use client::{Cache, object};
 use host::util::fs_tree::TreeUsage;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume};
 use shared::storage::{claim_ref, is_reclaimable};
-use tokio::{task::spawn_blocking, time::timeout};
-use utils::RunningClock;
+use tokio::time::timeout;
+use utils::{RunningClock, spawn_blocking};
 
 use super::{Space, Trash, files, policy::NewestVolumes};
 use crate::eviction::{

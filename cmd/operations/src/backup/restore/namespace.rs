@@ -72,7 +72,7 @@ impl std::fmt::Display for Scope {
 pub async fn restore(restorer: &Restorer, scope: &Scope, reporter: &Reporter) -> Result<()> {
     let (source, name) = (&restorer.source, &scope.namespace);
     let (reader, owned_name) = (Arc::clone(&source.reader), name.clone());
-    let Saved { objects, bulk } = tokio::task::spawn_blocking(move || saved::read(reader, owned_name)).await??;
+    let Saved { objects, bulk } = utils::spawn_blocking(move || saved::read(reader, owned_name)).await??;
     let find =
         |kind: &str, name: &str| objects.iter().find(|it| group_kind(it) == ("", kind) && meta::name(it) == name);
     let lacks = || format!("backup {} has no {scope}: without an ID, the newest backup that has it is used", source.id);

@@ -26,8 +26,10 @@ use node::{
     volumes::{backup::unpack::Unpacker, local},
 };
 use reporting::{Cause, Context, Error, Reporter, Result, ensure};
-use tokio::task::spawn_blocking;
-use utils::text::{count, escape, size};
+use utils::{
+    spawn_blocking,
+    text::{count, escape, size},
+};
 use volume_protocol::Restore;
 
 use self::scratch::Scratch;

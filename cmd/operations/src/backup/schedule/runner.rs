@@ -13,7 +13,8 @@ use client::events::{EventNote, Recorder};
 use k8s_openapi::api::core::v1::ConfigMap;
 use parking_lot::Mutex;
 use reporting::{Result, one_line};
-use tokio::{sync::Notify, task::spawn_blocking, time::sleep};
+use tokio::{sync::Notify, time::sleep};
+use utils::spawn_blocking;
 
 use super::{
     Schedule,

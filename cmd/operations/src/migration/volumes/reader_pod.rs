@@ -12,7 +12,8 @@ use api::{
 use reporting::{Cause, Context, Reporter, Result, bail};
 use reqwest::Method;
 use serde_json::{Value, json};
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
+use utils::spawn_blocking;
 
 use super::{
     exec::{self, Output},

@@ -17,7 +17,8 @@ use futures_util::{Stream, stream};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame};
 use nix::sys::statvfs::fstatvfs;
-use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
+use tokio::{sync::Semaphore, time::timeout};
+use utils::spawn_blocking;
 
 use crate::{
     access::slots::{Slot, Slots},

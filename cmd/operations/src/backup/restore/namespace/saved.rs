@@ -7,10 +7,8 @@ use api::meta;
 use backup::Reader;
 use reporting::{Reporter, Result};
 use serde_json::Value;
-use tokio::{
-    sync::mpsc,
-    task::{JoinHandle, spawn_blocking},
-};
+use tokio::sync::mpsc;
+use utils::{BlockingTask, spawn_blocking};
 
 use crate::{
     backup::objects,
@@ -133,7 +131,7 @@ impl Bulk {
 struct Stream {
     objects: mpsc::Receiver<Value>,
     /// Once `objects` has ended, tells whether it was complete.
-    task: JoinHandle<Result<()>>,
+    task: BlockingTask<Result<()>>,
 }
 
 fn belongs_to(object: &Value, namespace: &str) -> bool {
