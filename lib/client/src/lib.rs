@@ -5,7 +5,7 @@
 //!   `type_info`, [`checked_cache`] (readable only once synced)
 //! - Kinds known at run time: [`dynamic`], `partial_metadata`
 //! - Any Kubernetes API server, for commands: [`discovery`], [`api_reader`] (paged lists)
-//! - Decoding: [`decode`], [`decode_errors`], `list_reader`
+//! - Decoding: [`decode`], [`decode_errors`], [`common_decoders`], `list_reader`
 //! - [`object`]: keys, and accessors for any object's metadata
 //! - [`events`]: the Event recorder
 //! - [`state_file`]: saves cached objects, so that a node can start while no server is reachable
@@ -22,6 +22,7 @@ mod client;
 pub mod api_reader;
 pub mod cache;
 pub mod checked_cache;
+pub mod common_decoders;
 pub mod decode;
 pub mod decode_errors;
 pub mod discovery;
