@@ -112,15 +112,17 @@ vagrant: $(KUBECTL_BINARY) $(if $(BINARY),,suite-build)
 	test -e target/bookworm.box || e2e/vagrant/box.sh target/bookworm.box
 	BINARY=$(SUITE_BINARY) e2e/vagrant/isolated.sh target/bookworm.box e2e/vagrant/test.sh
 
-# workspace-hack gives the libraries the features that they have in the tests, so the two builds are one.
-# The figure is that of docs/design/build.md.
+# workspace-hack gives the libraries the features that they have in the tests, so the two builds share them.
+# Incremental state pays only after an edit, so it begins with the first one. The figure is in docs/design/build.md.
+IS_EDITED = $(or $(wildcard $(dir $(DEBUG_BUILD))incremental/*),$(shell git status --short -uno 2>/dev/null))
+build: export CARGO_INCREMENTAL ?= $(if $(IS_EDITED),1,0)
 build: build-setup
 	@test -e $(DEBUG_BUILD) || \
 		echo "The first build takes up to $$((24 / $$(nproc) + 2)) minutes on this machine's $$(nproc) CPUs."
-	cargo build --locked --package minik8s --package workspace-hack
+	cargo build --locked --no-default-features --package minik8s --package workspace-hack
 
 test-build: build-setup
-	cargo build --locked --workspace --all-targets
+	cargo build --locked --profile test --workspace --all-targets
 
 suite-build: build-setup
 	cargo build --locked --profile suite --package minik8s

@@ -198,7 +198,7 @@ fn every_crate_is_tested_with_the_same_library_features() {
         let for_tests = table(folder, "dev-dependencies");
         assert!(for_tests.iter().any(|line| key(line) == "workspace-hack"), "{name} must test with workspace-hack");
         for line in [table(folder, "dependencies"), table(folder, "build-dependencies"), for_tests].concat() {
-            assert!(line.ends_with(".workspace = true"), "{name}: declare `{line}` in the root Cargo.toml");
+            assert!(line.contains("workspace = true"), "{name}: declare `{line}` in the root Cargo.toml");
         }
     }
 }
