@@ -13,9 +13,10 @@
 //! - [`dns_standby`]: the entry point of the process that answers DNS queries while the agent restarts
 //! - `observations`: what the node has seen of its pods and its ingress, for the doctor
 //! - [`image_gc`]: image garbage collection
-//! - [`ingress_proxy`]: the entry point of the ingress process, which outlives the agent
+//! - `ingress_addresses`: the default addresses of the ingress proxy
 //! - `sockets`: the host's listening sockets; `tls`: the kubelet server's TLS configuration
 //! - `dir_lock`, `state_files`: the lock on the agent's directories, and the small files in them
+//! - `migrate`: converts the stored data at the start
 //! - [`inspect`]: pods and logs for `minik8s ps` and `minik8s logs`
 //! - [`dev`]: the settings of a node of `minik8s dev`; [`hollow`]: simulated nodes for scale tests
 //!
@@ -26,7 +27,6 @@
 //! - [`files`]: walks, copies and writes trees that pods control
 //! - [`volume_protocol`]: the wire format of backups and moves
 //! - [`host`]: kernel interfaces, the directory layout and helpers
-//! - [`ingress`]: the ingress proxy
 //!
 //! Invariant: pods outlive the agent. A running container needs nothing that [`Agent::stop`] stops.
 //!
@@ -39,6 +39,7 @@ mod agent;
 mod config;
 mod dir_lock;
 mod error;
+mod migrate;
 mod plugins;
 pub mod podenv;
 pub mod registration;
@@ -66,10 +67,10 @@ mod tls;
 
 pub mod dns_standby;
 pub mod image_gc;
+mod ingress_addresses;
 
 pub mod backend;
 pub mod context;
-pub mod ingress_proxy;
 pub mod network;
 
 pub use agent::Agent;

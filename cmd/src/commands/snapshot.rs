@@ -20,7 +20,7 @@ use operations::snapshot::{
 };
 use serde_json::json;
 use store::SnapshotSummary;
-use tokio::task::spawn_blocking;
+use utils::spawn_blocking;
 
 use crate::cli::{
     cluster_choice::Effect,

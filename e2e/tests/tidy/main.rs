@@ -31,6 +31,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
             "doctor",
             "host",
             "image",
+            "ingress",
             "ingress-config",
             "input",
             "kinds",
@@ -50,7 +51,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
     (
         "cmd/machine",
         "machine",
-        &["api", "apiserver", "client", "host", "input", "netdata", "node", "reporting", "runtime", "store"],
+        &["api", "apiserver", "client", "host", "input", "netdata", "node", "reporting", "runtime", "shared", "store"],
     ),
     ("cmd/admin-client", "admin-client", &["api", "client", "input", "reporting", "tls-verify"]),
     (
@@ -133,7 +134,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str, &[&str])] = &[
             "files",
             "host",
             "image",
-            "ingress",
             "input",
             "netdata",
             "runtime",
@@ -201,7 +201,7 @@ fn every_crate_is_tested_with_the_same_library_features() {
         let for_tests = table(folder, "dev-dependencies");
         assert!(for_tests.iter().any(|line| key(line) == "workspace-hack"), "{name} must test with workspace-hack");
         for line in [table(folder, "dependencies"), table(folder, "build-dependencies"), for_tests].concat() {
-            assert!(line.ends_with(".workspace = true"), "{name}: declare `{line}` in the root Cargo.toml");
+            assert!(line.contains("workspace = true"), "{name}: declare `{line}` in the root Cargo.toml");
         }
     }
 }

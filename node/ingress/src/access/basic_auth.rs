@@ -6,7 +6,8 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use http::{HeaderMap, header};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
-use tokio::{sync::Semaphore, task::spawn_blocking};
+use tokio::sync::Semaphore;
+use utils::spawn_blocking;
 
 use super::{password::PasswordHash, secrets::SecretData};
 use crate::error::ProxyError;
@@ -81,6 +82,11 @@ impl Users {
             warning = Some("no USER:HASH entry was found; check that the value is base64-encoded only once".to_owned());
         }
         Users { by_name, warning, waiting: Semaphore::new(MAX_WAITING), turn: Semaphore::new(1) }
+    }
+
+    /// Returns whether no user can log in.
+    pub fn is_empty(&self) -> bool {
+        self.by_name.is_empty()
     }
 
     /// Returns whether a request has a user's password. `hashing` limits the threads that compute hashes, and
