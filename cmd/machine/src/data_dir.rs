@@ -15,10 +15,16 @@ use crate::{dev::state::State, next_start, rollback, updater};
 pub const CREDENTIAL_FILES: [&str; 3] = ["token", "server-token", "kubeconfig.yaml"];
 /// The address that a server has advertised, and the flags that it had then.
 pub const ADDRESS_FILE: &str = "address.json";
+/// The member ID that a server had at its last start. It is outside the store, so that it reveals another store.
+pub const LAST_MEMBER_FILE: &str = "last-member";
+/// The secret of a `--token` that joins only agents, although the server has `--join`.
+pub const KEPT_TOKEN_FILE: &str = "kept-token";
 /// Has a record of the attempts of each scheduled job.
 pub const ATTEMPTS_DIR: &str = "attempts";
-const SERVER_ENTRIES: [&str; 13] = [
+const SERVER_ENTRIES: [&str; 15] = [
     ADDRESS_FILE,
+    LAST_MEMBER_FILE,
+    KEPT_TOKEN_FILE,
     ATTEMPTS_DIR,
     "store",
     "snapshots",

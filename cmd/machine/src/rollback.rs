@@ -12,7 +12,7 @@ use std::{
 use reporting::{Context, Result, bail};
 use utils::lock_file::{self, LockedFile};
 
-use crate::data_dir::{ADDRESS_FILE, CREDENTIAL_FILES};
+use crate::data_dir::{ADDRESS_FILE, CREDENTIAL_FILES, LAST_MEMBER_FILE};
 
 /// Directories that a node creates in its data directory, besides `agent`.
 const NODE_DIRS: [&str; 2] = ["containers", "images"];
@@ -59,7 +59,7 @@ impl Rollback {
         self.track_tree(&data_dir.join("manifests"));
         self.track_entries(&data_dir.join("history"), false)?;
         self.track_entries(&data_dir.join(api::cluster_api::trash::DIRECTORY), false)?;
-        for name in CREDENTIAL_FILES.into_iter().chain([ADDRESS_FILE]) {
+        for name in CREDENTIAL_FILES.into_iter().chain([ADDRESS_FILE, LAST_MEMBER_FILE]) {
             self.track_file(&data_dir.join(name));
         }
         Ok(())

@@ -102,7 +102,8 @@ impl ControlPlane {
             operations::snapshot::store_version::record_build(&config.data_dir);
         }
         let starting = async {
-            identity::check_member_id(&store, &store_config, &apiserver::server_join_request(&settings))?;
+            let own = apiserver::server_join_request(&settings);
+            identity::check_member_id(&config.data_dir, &store, &store_config, &own)?;
             apiserver::Server::start_with(settings, store.clone(), standalone).await.context("start the API server")
         };
         let server = tokio::select! {
@@ -119,6 +120,7 @@ impl ControlPlane {
                 return Err(error);
             }
         };
+        identity::record_member_id(&config.data_dir, store.status().member_id);
         NextStart::clear(&config.data_dir)?;
         let mut tasks = JoinSet::new();
         let controllers = config.controllers.config(&config.networks, &server.ca_pem())?;

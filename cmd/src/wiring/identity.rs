@@ -2,17 +2,18 @@
 //!
 //! Invariant: only a first start creates a cluster or a member. Any other start stops before it writes a file.
 
-use std::path::Path;
+use std::{collections::BTreeMap, fs, path::Path};
 
 use anyhow::{Result, bail, ensure};
 use api::cluster_api::ServerJoinRequest;
 use machine::{
-    data_dir::store_dir,
+    data_dir::{LAST_MEMBER_FILE, store_dir},
     install::record::{Installation, Role},
     next_start::NextStart,
 };
 use node::registration::bootstrap::stored_node_name;
-use store::Store;
+use store::{MemberInfo, Store};
+use utils::AtomicFile;
 
 use super::join;
 
@@ -33,14 +34,13 @@ pub fn check(data_dir: &Path, is_joining: bool) -> Result<()> {
 }
 
 /// Fails for a joined server that has lost its member ID, and would take the place of the cluster's first server.
-pub fn check_member_id(store: &Store, config: &store::Config, own: &ServerJoinRequest) -> Result<()> {
+pub fn check_member_id(data_dir: &Path, store: &Store, config: &store::Config, own: &ServerJoinRequest) -> Result<()> {
+    if store.status().member_id != config.member_id {
+        return Ok(());
+    }
     let members = store.snapshot().members();
-    let is_own = |info: &store::MemberInfo| !info.removed && info.name == own.name && info.peer_urls.contains(&own.url);
-    let is_first_server = members.get(&config.member_id).is_some_and(is_own);
-    if store.status().member_id == config.member_id
-        && !is_first_server
-        && let Some((id, _)) = members.iter().find(|(_, info)| is_own(info))
-    {
+    let is_own = |info: &MemberInfo| info.name == own.name && info.peer_urls.contains(&own.url);
+    if let Some(id) = lost_member_id(&members, config.member_id, last_member_id(data_dir), is_own) {
         bail!(
             "{} is missing, or this is the store of another server than member {id:016x} at {}: put the file back, or \
              run `minik8s server reset`, and start this server with --join and --token",
@@ -49,6 +49,37 @@ pub fn check_member_id(store: &Store, config: &store::Config, own: &ServerJoinRe
         );
     }
     Ok(())
+}
+
+/// Records the member ID of a server that has started. A full disk must not stop that server.
+pub fn record_member_id(data_dir: &Path, id: u64) {
+    let path = data_dir.join(LAST_MEMBER_FILE);
+    if last_member_id(data_dir) != Some(id)
+        && let Err(error) = AtomicFile::new(&path).write(format!("{id:016x}\n"))
+    {
+        tracing::warn!(%error, "failed to record the server's member ID in {}", path.display());
+    }
+}
+
+fn last_member_id(data_dir: &Path) -> Option<u64> {
+    u64::from_str_radix(fs::read_to_string(data_dir.join(LAST_MEMBER_FILE)).ok()?.trim(), 16).ok()
+}
+
+/// Returns the member that this server is, unless that is `first_id`. Its name and address decide only without the ID
+/// of its last start, because servers may share a name and take each other's addresses.
+fn lost_member_id(
+    members: &BTreeMap<u64, MemberInfo>,
+    first_id: u64,
+    last_id: Option<u64>,
+    is_own: impl Fn(&MemberInfo) -> bool,
+) -> Option<u64> {
+    let current = |id: u64| members.get(&id).filter(|info| !info.removed);
+    match last_id {
+        Some(id) if id == first_id => None,
+        Some(id) if current(id).is_some() => Some(id),
+        _ if current(first_id).is_some_and(&is_own) => None,
+        _ => members.keys().copied().find(|id| current(*id).is_some_and(&is_own)),
+    }
 }
 
 /// Whether a directory without a store shows that it has belonged to a cluster.
@@ -102,8 +133,6 @@ fn has_any(data_dir: &Path, files: &[&str]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
 
     #[test]
@@ -128,6 +157,26 @@ mod tests {
             }
             let allowed = [false, true].map(|joins| check_without_store(dir.path(), joins, is_installed).is_ok());
             assert_eq!(allowed, [may_create, may_join], "{files:?}, {next_start:?}, installed: {is_installed}");
+        }
+    }
+
+    #[test]
+    fn last_member_id_outranks_the_address() {
+        let member = |url: &str| MemberInfo { peer_urls: vec![url.to_owned()], ..MemberInfo::default() };
+        let members = BTreeMap::from([(1, member("a")), (0x2b, member("b"))]);
+        for (case, last_id, url, expected) in [
+            ("first server at the other's address", Some(1), "b", None),
+            ("joined server at the first's address", Some(0x2b), "a", Some(0x2b)),
+            ("first server without a record", None, "a", None),
+            ("joined server without a record", None, "b", Some(0x2b)),
+            ("restored in place", Some(9), "c", None),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            if let Some(id) = last_id {
+                record_member_id(dir.path(), id);
+            }
+            let is_own = |info: &MemberInfo| info.peer_urls == [url];
+            assert_eq!(lost_member_id(&members, 1, last_member_id(dir.path()), is_own), expected, "{case}");
         }
     }
 

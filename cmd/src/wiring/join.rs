@@ -15,7 +15,7 @@ use api::{
 };
 use apiserver::save_join_response;
 use cluster_settings::local::Export;
-use machine::data_dir::store_dir;
+use machine::data_dir::{KEPT_TOKEN_FILE, store_dir};
 use node::registration::bootstrap::{JoinFailure, Token, ca_hash, post_with_token};
 use serde::Serialize;
 use utils::AtomicFile;
@@ -86,9 +86,43 @@ pub fn validate_urls(servers: &[String]) -> Result<()> {
 /// Whether a member's `--token` is the agent token that it has set, as on a first server that is later given `--join`.
 /// That flag then only names the other servers, and the token must not start to admit servers.
 pub fn keeps_agent_token(data_dir: &Path, token: Option<&str>) -> bool {
-    let stored = fs::read_to_string(data_dir.join("token")).unwrap_or_default();
-    token.is_some_and(|token| !secret_of(token).is_empty() && secret_of(token) == secret_of(&stored))
-        && store::store_exists(&store_dir(data_dir))
+    let is_stored = |token: &str| ["token", KEPT_TOKEN_FILE].into_iter().any(|name| has_secret(data_dir, name, token));
+    token.is_some_and(is_stored) && is_member(data_dir)
+}
+
+/// Remembers that a server with `--join` [keeps its agent token](keeps_agent_token), and then fails for another token.
+/// That may be meant for agents or for servers, and either guess could give the agents all of the cluster's keys.
+pub fn track_agent_token(data_dir: &Path, token: Option<&str>, has_join: bool, cluster_init: bool) -> Result<()> {
+    let path = data_dir.join(KEPT_TOKEN_FILE);
+    if !has_join || cluster_init || !is_member(data_dir) {
+        if path.exists() {
+            fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
+        }
+        return Ok(());
+    }
+    let Some(token) = token else { return Ok(()) };
+    if has_secret(data_dir, KEPT_TOKEN_FILE, token) || has_secret(data_dir, "server-token", token) {
+        return Ok(());
+    }
+    if keeps_agent_token(data_dir, Some(token)) {
+        return AtomicFile::new(&path).write(token).with_context(|| format!("write {}", path.display()));
+    }
+    ensure!(
+        !path.exists(),
+        "--token has joined only agents so far, and with --join the new one would join servers too. To change the \
+         agents' token, remove --join (`join` in the config file). To let servers join with it, add --cluster-init"
+    );
+    Ok(())
+}
+
+fn is_member(data_dir: &Path) -> bool {
+    store::store_exists(&store_dir(data_dir)) || rejoin_file(data_dir).exists()
+}
+
+/// Whether the file `name` has the secret of `token`.
+fn has_secret(data_dir: &Path, name: &str, token: &str) -> bool {
+    let stored = fs::read_to_string(data_dir.join(name)).unwrap_or_default();
+    !secret_of(token).is_empty() && secret_of(token) == secret_of(&stored)
 }
 
 /// Returns the secret of a whole token, or else the text itself.
@@ -211,6 +245,28 @@ mod tests {
             (None, false),
         ] {
             assert_eq!(keeps_agent_token(dir.path(), token), expected, "{token:?}");
+        }
+    }
+
+    #[test]
+    fn changed_agent_token_never_starts_to_join_servers() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("token"), "m8s1.ab.of-agents\n").unwrap();
+        fs::write(dir.path().join("server-token"), "m8s1.ab.of-servers\n").unwrap();
+        store::prepare_join(&store_dir(dir.path()), 7).unwrap();
+        // One start after another.
+        for (case, token, has_join, cluster_init, starts) in [
+            ("secret of a joined server", "shared", true, false, true),
+            ("--join is added", "of-agents", true, false, true),
+            ("changed", "changed", true, false, false),
+            ("changed whole token", "m8s1.ab.changed", true, false, false),
+            ("server token", "m8s1.ab.of-servers", true, false, true),
+            ("changed after that", "changed", true, false, false),
+            ("changed without --join", "changed", false, false, true),
+            ("--join is added again", "of-agents", true, false, true),
+            ("opted in", "shared", true, true, true),
+        ] {
+            assert_eq!(track_agent_token(dir.path(), Some(token), has_join, cluster_init).is_ok(), starts, "{case}");
         }
     }
 

@@ -184,6 +184,7 @@ impl Setup {
 
 fn read_secrets(flags: &flags::Server) -> Result<(Option<String>, SharedSecrets)> {
     let token = read_token(flags)?;
+    join::track_agent_token(&flags.data.data_dir, token.as_deref(), !flags.join.is_empty(), flags.cluster_init)?;
     let is_joining = !flags.join.is_empty() && !join::keeps_agent_token(&flags.data.data_dir, token.as_deref());
     let tokens =
         TokenFlags { token, agent_token: flags.agent_token.read()?, cluster_init: flags.cluster_init, is_joining };
