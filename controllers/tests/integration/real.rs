@@ -47,6 +47,7 @@ async fn harness() -> Harness {
         peers: std::sync::Arc::default(),
         disabled: Default::default(),
         is_development: false,
+        settings: None,
         etcd_urls: Vec::new(),
         cluster_domain: apiserver::DEFAULT_CLUSTER_DOMAIN.to_owned(),
         node_ports: Default::default(),

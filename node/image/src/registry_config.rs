@@ -388,7 +388,7 @@ configs:
             ("^rancher/(.*)", "x/$1", "library/nginx"),
         ] {
             let rewrite = [(pattern.to_owned(), to.to_owned())].into();
-            assert_eq!(Mirror { endpoint: Vec::new(), rewrite }.rewritten("library/nginx"), expected, "{pattern}");
+            assert_eq!(rewritten(&Mirror { endpoint: Vec::new(), rewrite }, "library/nginx"), expected, "{pattern}");
         }
     }
 

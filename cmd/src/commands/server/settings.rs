@@ -100,7 +100,7 @@ impl Keeper<'_> {
                     let _ = reply.send(self.admit(&store).await);
                 }
                 Some(_) => {}
-                None => return pending().await,
+                None => pending().await,
             }
         }
     }

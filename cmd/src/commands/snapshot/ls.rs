@@ -23,7 +23,7 @@ pub fn local(data_dir: &Path, passphrase: Option<&Passphrase>, format: Output) -
             Ok((contents, bytes)) => {
                 let entry =
                     json!({"status": "ok", "revision": contents.revision, "keys": contents.keys, "bytes": bytes});
-                (describe(contents, bytes), entry)
+                (describe(&contents, bytes), entry)
             }
             // The schedule deleted it after it was listed.
             Err(_) if !path.exists() => continue,
