@@ -63,6 +63,22 @@ pub fn main_content(name: &str, value: &Value) -> Option<Vec<u8>> {
     BASE64_STANDARD.decode(value.files.get(name)?).ok()
 }
 
+/// Whether two values differ at most in the certificates, keys and tokens that their files name.
+pub(crate) fn is_same_configuration(name: &str, first: &Value, second: &Value) -> bool {
+    table::format(name).is_some_and(|format| outline(first, name, format) == outline(second, name, format))
+}
+
+/// Stands for the file `key` of a value and for those that it names, without certificates, keys and tokens.
+fn outline(value: &Value, key: &str, format: Format) -> Vec<u8> {
+    let content = main_content(key, value).unwrap_or_default();
+    references::replace(&content, format, &mut |reference| match format {
+        Format::Kubeconfig | Format::Registries => String::new(),
+        Format::Plain | Format::Admission | Format::Authorization => {
+            values::digest(&outline(value, reference.path, reference.format))
+        }
+    })
+}
+
 /// Checks a value from elsewhere: it has the form that [`capture`] gives it, and names no file outside itself.
 pub fn check(name: &str, value: &Value) -> Result<()> {
     if table::setting(name).is_none() {
@@ -221,6 +237,11 @@ impl Reader<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{
+        local::Local,
+        record::{Settings, Stamp},
+        sources::Sources,
+    };
 
     const AUTHORIZATION: &str = "authorization-config";
 
@@ -248,6 +269,29 @@ mod tests {
         assert!(capture(AUTHORIZATION, &[copy.path().join(AUTHORIZATION).display().to_string()]).unwrap() == value);
         write(copy.path(), &Values::new()).unwrap();
         assert_eq!(fs::read_dir(copy.path()).unwrap().count(), 1, "only the empty registries remain");
+    }
+
+    #[test]
+    fn renewed_token_neither_takes_a_change_back_nor_decides_a_setting() {
+        let dir = tempfile::tempdir().unwrap();
+        let sources_with = |token| {
+            let own = capture_own(AUTHORIZATION, Path::new(&write_authorization(dir.path(), token))).unwrap();
+            Sources::from([(AUTHORIZATION.to_owned(), own)])
+        };
+        let (seen, renewed) = (sources_with("a"), sources_with("b"));
+        let values_of = |value: Value| Values::from([(AUTHORIZATION.to_owned(), value)]);
+        let [old, new] = [&seen, &renewed].map(|sources| values_of(sources[AUTHORIZATION].value.clone().unwrap()));
+        let later = values_of(of_content(AUTHORIZATION, b"authorizers: []"));
+        let stamp = Stamp { generation: 0, version: 1 };
+        let local = Local { seen: Some(seen), own: old.clone(), ..Local::default() };
+        for (held, expected) in [(old, &new), (later.clone(), &later), (Values::new(), &Values::new())] {
+            let settings = Settings { stamp, values: held, ..Settings::default() };
+            assert!(local.values_with(&settings, &renewed) == *expected);
+        }
+
+        let undecided = Settings { stamp, undecided: [AUTHORIZATION.to_owned()].into(), ..Settings::default() };
+        let intent = local.intent(&undecided, &renewed);
+        assert!(intent.changes.is_empty() && intent.own == new);
     }
 
     #[test]

@@ -46,9 +46,10 @@ impl Local {
     }
 
     pub fn intent(&self, settings: &Settings, sources: &Sources) -> Intent {
-        // The flags with which a server arrives decide nothing.
+        // The flags with which a server arrives decide nothing, and neither does a renewed credential.
         let decides = |name: &str| {
-            let is_deliberate = self.seen.is_some() || self.pending.contains_key(name);
+            let is_edit = self.seen.as_ref().is_some_and(|seen| !sources::is_renewal(name, seen, sources));
+            let is_deliberate = is_edit || self.pending.contains_key(name);
             settings.is_adopted() && (is_deliberate || !settings.undecided.contains(name))
         };
         let all_changes = self.changes(settings, sources).into_iter();

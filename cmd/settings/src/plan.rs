@@ -118,8 +118,9 @@ pub fn step(record: &Record, server: &Server, cluster: &Cluster) -> Step {
         if server.can_reload && !values::needs_restart(&server.running, &target.values) {
             return Step::Reload(target);
         }
-        // Without a rollout, the others have the settings already, or this server returns to them.
-        if next.rollout.is_none() || next.turn.is_some_and(|turn| turn.member == cluster.member) {
+        // The others have the settings already, or this server returns to them. An edit may be on all servers at once.
+        let is_alone = next.rollout.is_none() && server.local.changes(&next.settings, &server.sources).is_empty();
+        if is_alone || next.turn.is_some_and(|turn| turn.member == cluster.member) {
             return Step::Restart(target);
         }
         next.turn.get_or_insert(Turn { member: cluster.member, trial: None });

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Value, Values,
+    Value, Values, files,
     record::Settings,
+    table::{self, Effect},
     values::{self, Changes},
 };
 
@@ -53,7 +54,15 @@ pub fn changes(settings: &Settings, held: &Values, seen: Option<&Sources>, now: 
                 values::of_items(items)
             }
             Some(value) if is_arriving && settings.has_had(name, value) => continue,
+            Some(Some(value))
+                if seen.is_some_and(|seen| is_renewal(name, seen, now))
+                    && !held.is_some_and(|held| files::is_same_configuration(name, held, value)) =>
+            {
+                continue;
+            }
             Some(value) => value.cloned(),
+            // There would be no way back. To return to the default, a server must name it.
+            None if table::effect(name) == Some(Effect::Fixed) => continue,
             None if held.is_some() && before.flatten() == held => None,
             None => continue,
         };
@@ -62,6 +71,13 @@ pub fn changes(settings: &Settings, held: &Values, seen: Option<&Sources>, now: 
         }
     }
     changes
+}
+
+/// Whether at most a certificate, key or token of a setting has changed. Programs renew those, so that is no choice of
+/// the administrator's between this server's configuration and another.
+pub(crate) fn is_renewal(name: &str, seen: &Sources, now: &Sources) -> bool {
+    let [before, after] = [seen, now].map(|sources| sources.get(name).and_then(|own| own.value.as_ref()));
+    before.zip(after).is_some_and(|(before, after)| files::is_same_configuration(name, before, after))
 }
 
 /// Returns the settings for which a joining server names a value that the cluster neither has nor had, though it has
@@ -113,6 +129,8 @@ pub(crate) mod tests {
             (&["encrypt=a"], Some("encrypt=a"), "", ""),
             (&["encrypt=b"], Some("encrypt=a"), "", "encrypt=b"),
             (&["encrypt=b"], Some("encrypt=-"), "", "encrypt=b"),
+            (&["cluster-cidr=a"], Some("cluster-cidr=a"), "", "cluster-cidr=a"),
+            (&["cluster-cidr=a"], Some("cluster-cidr=a"), "cluster-cidr=-", ""),
             (&["tls-san=a,b"], Some("tls-san=b"), "tls-san=c", "tls-san=a,c"),
             (&["tls-san=a"], Some("tls-san=b"), "tls-san=b,c", "tls-san=a,c"),
             (&[""], None, "encrypt=a", "encrypt=a"),

@@ -34,11 +34,11 @@ fn custom_cluster_domain_and_node_port_range_apply() -> Result<()> {
     let outside = cluster.kubectl(&["create", "service", "nodeport", "other", "--tcp=80", "--node-port=30080"]);
     ensure!(outside.as_ref().is_err_and(|error| format!("{error:#}").contains("8080-8080")), "{outside:?}");
 
-    // The cluster domain is fixed at creation, so a restart without `--cluster-domain` is refused.
+    // The cluster domain is fixed at creation, so a restart with another one is refused.
     cluster.stop_server()?;
     let (binary, data_dir) = (cluster.binary.display(), cluster.path("m"));
     let restart = format!("timeout 60 {binary} server --data-dir {} --advertise-address 10.77.0.1", data_dir.display());
-    let restart = cluster.server_host.sh(&restart);
+    let restart = cluster.server_host.sh(&format!("{restart} --cluster-domain cluster.local"));
     ensure!(
         restart.as_ref().is_err_and(|error| error.to_string().contains("created with corp.example")),
         "{restart:?}"

@@ -263,6 +263,18 @@ fn new_content_of_a_reloaded_file_restarts_no_server() {
 }
 
 #[test]
+fn servers_that_cannot_reload_an_edit_restart_in_turn() {
+    let mut world = World::start_with(&["audit-policy-file=a", "audit-policy-file=a"]);
+    for server in world.machines.iter_mut().filter_map(|machine| machine.process.as_mut()) {
+        server.can_reload = false;
+        server.sources = sources("audit-policy-file=b");
+    }
+    world.settle();
+    assert!(world.all_run("audit-policy-file=b"));
+    assert_eq!(world.restarts(), [1, 1]);
+}
+
+#[test]
 fn restore_in_place_takes_no_change_back() {
     for is_before_adoption in [false, true] {
         let mut world = World::start_with(&["encrypt=a"]);

@@ -121,7 +121,8 @@ impl Keeper<'_> {
 
     /// Writes this server's changes and its report. Call it once the server has started, and before it reports ready.
     pub async fn settle(&mut self, store: &SettingsStore) {
-        if self.server.trial.is_none() {
+        // After the return from a trial, the previous settings are the harmful ones.
+        if self.server.trial.as_ref().is_none_or(|trial| trial.verdict.is_some()) {
             self.attempt = None;
         }
         let write = async {
