@@ -6,6 +6,7 @@
 //! - [`actions`]: what it does; [`jobs`]: its commands for a running cluster
 //! - [`run`]: sets up the cluster and performs a step; [`recovery`]: brings the cluster back after each
 //! - [`writer`], [`volumes`]: write data; [`ledger`]: what was acknowledged; pure
+//! - [`settings`]: which settings the cluster may have, and which a server enforces
 //! - [`invariants`]: compares the cluster and its backups with the ledger
 //! - [`machine`], [`process`], [`clock`], [`api`]: run the binary, and send requests to it
 //!
@@ -20,6 +21,7 @@ mod machine;
 mod process;
 mod recovery;
 mod run;
+mod settings;
 mod volumes;
 mod writer;
 

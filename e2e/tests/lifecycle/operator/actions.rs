@@ -1,5 +1,6 @@
 //! The table of actions. Each starts on a healthy cluster, and may leave machines stopped or broken.
 
+mod addresses;
 mod bad_disks;
 mod clocks;
 mod deletions;
@@ -7,6 +8,7 @@ mod disks;
 mod moves;
 mod overlaps;
 mod restores;
+mod settings;
 
 use std::iter;
 
@@ -59,6 +61,14 @@ static ACTIONS: &[Action] = &[
     Action { name: "read-only-disk", perform: bad_disks::make_read_only },
     Action { name: "fail-disk", perform: bad_disks::fail },
     Action { name: "hang-share", perform: bad_disks::hang_share },
+    Action { name: "settings-command", perform: settings::by_command },
+    Action { name: "settings-flag", perform: settings::by_flag },
+    Action { name: "settings-offline", perform: settings::offline },
+    Action { name: "settings-invalid", perform: settings::invalid },
+    Action { name: "settings-lockout", perform: settings::lock_out },
+    Action { name: "settings-power-cut", perform: settings::interrupted },
+    Action { name: "new-addresses", perform: addresses::renumber },
+    Action { name: "swap-addresses", perform: addresses::swap },
 ];
 
 /// Returns the actions in a comma-separated list, or all.

@@ -3,6 +3,7 @@
 //! - The store and the volumes accept writes, and have every write in the ledger. The ledger goes back only when the
 //!   operator restores a cluster that has no quorum, or replaces the idle volume.
 //! - Every server accepts the original credentials. Only a CA rotation ends the admin's certificate.
+//! - Once a change has ended, all servers enforce the same settings: those of the last change that was applied.
 //! - While a majority of the servers and a node are healthy, a new Deployment becomes Ready there.
 //! - A backup or snapshot that reported success restores, with all that was acknowledged before it started.
 
@@ -81,7 +82,7 @@ impl Operator {
         self.spare.run("backup verify").map(drop)
     }
 
-    /// Restores and starts a copy of the cluster on the spare host, and checks its store.
+    /// Restores and starts a copy of the cluster on the spare host, and checks its store and its settings.
     pub fn restore_on_spare(&mut self, point: &RestorePoint, is_offline: bool) -> Result<()> {
         if is_offline || !self.spare.attempt(&point.restore_command())?.is_success {
             self.spare.note("unplug the network for the restore");
@@ -93,7 +94,8 @@ impl Operator {
         let found = wait("Secrets of the copy", DEADLINE, || {
             writer::read(&self.api_of(&self.spare)?, &self.spare.url()).map(Some)
         })?;
-        check_writes("the restored store", &point.ledger.store, &found)
+        check_writes("the restored store", &point.ledger.store, &found)?;
+        point.ledger.settings.check(&self.api_of(&self.spare)?, &self.spare.url()).map(drop)
     }
 
     pub fn wipe_spare(&mut self) -> Result<()> {

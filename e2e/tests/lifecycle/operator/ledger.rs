@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail, ensure};
 
+use super::settings::Expected;
+
 /// The IDs of writes. No write replaces another, so a later one cannot hide a loss.
 pub type Writes = BTreeSet<String>;
 /// The content of a volume, by file name.
@@ -16,6 +18,7 @@ pub struct Ledger {
     pub journals: BTreeMap<&'static str, Writes>,
     /// The idle volume has exactly one of these. There are several while the outcome of an overwrite is unknown.
     pub idle_versions: Vec<Files>,
+    pub settings: Expected,
 }
 
 /// A backup or snapshot whose command reported success.

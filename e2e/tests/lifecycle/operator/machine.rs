@@ -26,6 +26,8 @@ use super::process::{Outcome, Process, tail};
 /// A command that must succeed may still meet an election, which load alone can cause.
 pub const MAX_ATTEMPTS: usize = 5;
 pub const RETRY_DELAY: Duration = seconds(10);
+/// In a machine's flags, stands for the address that it has at its start.
+pub const OWN_ADDRESS: &str = "OWN-ADDRESS";
 /// Enough for a server or agent to start, and to contact the cluster.
 const BRIEF_RUN: Duration = seconds(10);
 const LOG_LINES: usize = 60;
@@ -40,6 +42,8 @@ pub struct Machine {
     service: String,
     /// `--join` and `--token`. As in a config file, they stay until the operator replaces them.
     pub join_flags: String,
+    /// Flags for settings of the cluster, which stay in the same way.
+    pub setting_flags: String,
     /// In seconds, for the processes that start from now on.
     pub clock_shift: i32,
     pub process: Option<Process>,
@@ -54,6 +58,7 @@ impl Machine {
             data_dir: cluster.path(name),
             service,
             join_flags: String::new(),
+            setting_flags: String::new(),
             clock_shift: 0,
             process: None,
             earlier_log: String::new(),
@@ -70,7 +75,8 @@ impl Machine {
     }
 
     pub fn start_with(&mut self, flags: &str) -> Result<()> {
-        let mut command = self.command(&format!("{} {} {flags}", self.service, self.join_flags))?;
+        let service = self.service.replace(OWN_ADDRESS, &self.host.address);
+        let mut command = self.command(&format!("{service} {} {} {flags}", self.join_flags, self.setting_flags))?;
         // On a disk that is 85% full, nodes would remove unused images.
         command.env("MINIK8S_LOG", "info").env("MINIK8S_IMAGE_GC_HIGH_THRESHOLD", "100");
         self.process = Some(Process::spawn(format!("{}: start", self.name), &mut command, self.clock_shift)?);
@@ -123,6 +129,19 @@ impl Machine {
 
     /// Runs a command that must succeed, and returns its output.
     pub fn run(&self, args: &str) -> Result<String> {
+        let outcome = self.attempt_until_no_election(args)?;
+        ensure!(outcome.is_success, "`minik8s {args}` failed on {}:\n{}", self.name, outcome.output);
+        Ok(outcome.output)
+    }
+
+    /// Runs a command that must fail, and must name this cause.
+    pub fn run_failing(&self, args: &str, cause: &str) -> Result<()> {
+        let Outcome { is_success, output } = self.attempt_until_no_election(args)?;
+        ensure!(!is_success && output.contains(cause), "`minik8s {args}` did not fail with {cause:?}:\n{output}");
+        Ok(())
+    }
+
+    fn attempt_until_no_election(&self, args: &str) -> Result<Outcome> {
         let mut outcome = self.attempt(args)?;
         for _ in 1..MAX_ATTEMPTS {
             if outcome.failed_during_election() {
@@ -130,8 +149,7 @@ impl Machine {
                 outcome = self.attempt(args)?;
             }
         }
-        ensure!(outcome.is_success, "`minik8s {args}` failed on {}:\n{}", self.name, outcome.output);
-        Ok(outcome.output)
+        Ok(outcome)
     }
 
     /// Returns the content of the files in `tls`, and of the tokens.

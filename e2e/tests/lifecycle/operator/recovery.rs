@@ -17,7 +17,8 @@ const DELETE_ADVICE: &str = " is damaged: delete it";
 const MAX_ADVICE: usize = 5;
 
 impl Operator {
-    /// Starts what is stopped, and waits until all servers are voters that reach all nodes.
+    /// Starts what is stopped, and waits until all servers are voters that reach all nodes, and no change of
+    /// the settings restarts them.
     pub fn recover(&mut self) -> Result<()> {
         for _ in 0..MAX_ADVICE {
             SERVERS.into_iter().try_for_each(|index| self.bring_back(index))?;
@@ -28,6 +29,7 @@ impl Operator {
                 if self.machines[SERVERS].iter_mut().any(|server| !server.is_running()) {
                     return Ok(Some(false));
                 }
+                self.check_rollout_ended()?;
                 SERVERS.into_iter().try_for_each(|index| self.check_health(index))?;
                 Ok(Some(true))
             })?;
@@ -83,8 +85,12 @@ impl Operator {
             fs::remove_file(file)?;
             return server.start();
         }
+        let mut needs_join_address = false;
         if error.contains(RESET_ADVICE) {
-            server.run("server reset")?;
+            // An old disk may know only addresses that the other servers have left.
+            let reset = server.attempt("server reset")?;
+            ensure!(reset.is_success || reset.output.contains("--join"), "the reset failed: {}", reset.output);
+            needs_join_address = !reset.is_success;
         } else {
             ensure!(
                 error.contains("--join") || error.contains("token"),
@@ -93,7 +99,11 @@ impl Operator {
             );
         }
         let other = SERVERS.into_iter().find(|other| self.machines[*other].is_running());
-        self.configure_join(index, other.context("the advice is to join, but no other server runs")?)?;
+        let other = other.context("the advice is to join, but no other server runs")?;
+        if needs_join_address {
+            self.machines[index].run(&format!("server reset --join {}", self.machines[other].url()))?;
+        }
+        self.configure_join(index, other)?;
         self.machines[index].start()
     }
 

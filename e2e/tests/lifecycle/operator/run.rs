@@ -12,7 +12,8 @@ use super::{
     actions::Action,
     jobs::Job,
     ledger::{Files, Ledger, RestorePoint},
-    machine::Machine,
+    machine::{Machine, OWN_ADDRESS},
+    settings::{AUDIENCE, Expected},
     volumes::{JOURNALS, read_journal},
     writer::Writer,
 };
@@ -22,6 +23,12 @@ use crate::disks::small_disk::SmallDisk;
 pub const SERVERS: Range<usize> = 0..3;
 /// The machine of the node `a`.
 pub const AGENT: usize = 3;
+
+/// What the cluster had when an image of a server's disk was saved.
+pub struct DiskImage {
+    pub settings: Expected,
+    pub server_urls: Vec<String>,
+}
 
 pub struct Operator {
     /// By their paths in the cluster's directory. Declared first, since a process that waits for one cannot be killed.
@@ -37,6 +44,9 @@ pub struct Operator {
     pub idle_versions: Vec<Files>,
     /// Whether an overwrite has reported success, which rules out the first of `idle_versions`.
     pub is_idle_overwritten: bool,
+    pub settings: Expected,
+    /// By server.
+    pub disk_images: BTreeMap<usize, DiskImage>,
     /// Oldest first.
     pub restore_points: Vec<RestorePoint>,
     /// Of all manual backups that reported success.
@@ -69,12 +79,13 @@ impl Operator {
         let spare_host = cluster.network.host(&test, "spare", "10.77.0.50")?;
         let node_flags = |index: usize| {
             let name = &cluster.workers[index].name;
-            let ip = &cluster.workers[index].host.address;
             let dir = cluster.dir.path().display();
-            format!("--node-name {name} --node-ip {ip} --run-dir {dir}/{name}-run --registries {dir}/registries.yaml")
+            let paths = format!("--run-dir {dir}/{name}-run --registries {dir}/registries.yaml");
+            format!("--node-name {name} --node-ip {OWN_ADDRESS} {paths}")
         };
         let server = |name, host: &Host, flags: &str| {
-            let service = format!("server --advertise-address {} --snapshot-interval 2m {flags}", host.address);
+            let settings = format!("--snapshot-interval 2m --api-audiences {AUDIENCE}");
+            let service = format!("server --advertise-address {OWN_ADDRESS} {settings} {flags}");
             Machine::new(&cluster, name, host.clone(), service)
         };
         let machines = vec![
@@ -93,6 +104,8 @@ impl Operator {
             token,
             idle_versions: vec![Files::new()],
             is_idle_overwritten: false,
+            settings: Expected::defaults(),
+            disk_images: BTreeMap::new(),
             restore_points: Vec::new(),
             backup_ids: Vec::new(),
             unchecked: Vec::new(),
@@ -129,6 +142,7 @@ impl Operator {
     /// Brings the cluster back, and checks the invariants. Afterwards, all data is newer than every restore point.
     pub fn settle(&mut self) -> Result<()> {
         self.recover().context("the cluster does not come back with its credentials")?;
+        self.check_settings()?;
         self.check_cluster()?;
         self.check_new_restore_points().context("a backup or snapshot that reported success does not restore")?;
         self.change_idle_volume()
@@ -146,6 +160,7 @@ impl Operator {
             store: self.writer.state().acknowledged.clone(),
             journals: journals.collect::<Result<_>>()?,
             idle_versions: self.idle_versions.clone(),
+            settings: self.settings.clone(),
         })
     }
 
@@ -174,6 +189,15 @@ impl Operator {
 
     pub fn any_of<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.rng.usize(..choices.len())]
+    }
+
+    /// Returns `min_count` or more of the indexes, in any order.
+    pub fn some_of(&mut self, indexes: Range<usize>, min_count: usize) -> Vec<usize> {
+        let mut chosen = Vec::from_iter(indexes);
+        self.rng.shuffle(&mut chosen);
+        let count = self.rng.usize(min_count..=chosen.len());
+        chosen.truncate(count);
+        chosen
     }
 
     pub fn any_restore_point(&mut self, is_suitable: impl Fn(&RestorePoint) -> bool) -> Result<RestorePoint> {

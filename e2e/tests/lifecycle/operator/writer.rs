@@ -23,14 +23,16 @@ pub struct Writer(Arc<Mutex<State>>);
 
 pub struct State {
     pub api: Api,
+    /// Their URLs.
+    pub servers: Vec<String>,
     pub acknowledged: Writes,
 }
 
 impl Writer {
     pub fn start(api: Api, servers: Vec<String>) -> Writer {
-        let state = Arc::new(Mutex::new(State { api, acknowledged: Writes::new() }));
+        let state = Arc::new(Mutex::new(State { api, servers, acknowledged: Writes::new() }));
         let weak = Arc::downgrade(&state);
-        thread::spawn(move || write_until_dropped(&weak, &servers));
+        thread::spawn(move || write_until_dropped(&weak));
         Writer(state)
     }
 
@@ -46,10 +48,12 @@ pub fn read(api: &Api, server: &str) -> Result<Writes> {
     Ok(data.flat_map(|data| data.keys().cloned()).collect())
 }
 
-fn write_until_dropped(state: &Weak<Mutex<State>>, servers: &[String]) {
-    for (number, server) in servers.iter().cycle().enumerate() {
+fn write_until_dropped(state: &Weak<Mutex<State>>) {
+    for number in 0_usize.. {
         let Some(writer) = state.upgrade().map(Writer) else { return };
         let api = writer.state().api.clone();
+        let servers = writer.state().servers.clone();
+        let server = &servers[number % servers.len()];
         let id = format!("{number:06}");
         let name = format!("writes-{}", number / KEYS_PER_SECRET);
         let secret = json!({"metadata": {"name": name}, "data": {id.as_str(): "eA=="}});

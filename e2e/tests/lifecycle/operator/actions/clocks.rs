@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use e2e::{api::text, wait};
+use serde_json::Value;
 
 use crate::operator::{
     DEADLINE,
@@ -48,25 +49,16 @@ pub fn back_up_on_schedule(operator: &mut Operator) -> Result<()> {
             ensure!(!text(&annotations["schedule.minik8s.io/last-success-time"]).is_empty(), "{annotations}");
             Ok(Some(()))
         })?;
-        wait_for_rollout(operator, &url, true)?;
+        operator.wait_for_setting("backup-repository", |value| !value.is_null())?;
         operator.machines[index].stop()?;
         operator.machines[index].clock_shift = 0;
         // The start without the flags removes the schedule from all servers.
         operator.recover()?;
-        wait_for_rollout(operator, &url, false)?;
+        operator.wait_for_setting("backup-repository", Value::is_null)?;
     }
     operator.recover()?;
     operator.check_repository()?;
     check_latest_backup(operator)
-}
-
-fn wait_for_rollout(operator: &Operator, url: &str, has_schedule: bool) -> Result<()> {
-    wait("rollout of the settings", DEADLINE, || {
-        let status = operator.api().get(url, "/minik8s/v1/cluster-settings")?;
-        let is_applied = status["settings"].get("backup-repository").is_some() == has_schedule;
-        ensure!(is_applied && status["rollingOut"] == false, "{status}");
-        Ok(Some(()))
-    })
 }
 
 /// Boots a machine with a wrong clock, possibly outside the life of its certificates, and then corrects it.

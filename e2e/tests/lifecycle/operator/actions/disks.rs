@@ -7,17 +7,18 @@ use anyhow::{Context, Result, ensure};
 use crate::operator::{
     jobs::Job,
     machine::{copy_disk, remove},
-    run::{AGENT, Operator},
+    run::{AGENT, DiskImage, Operator, next_server},
     volumes::IDLE,
 };
 
-const HIDDEN_PATHS: [&str; 10] = [
+const HIDDEN_PATHS: [&str; 11] = [
     "store",
     "tls",
     "tls/ca.crt",
     "tls/ca.key",
     "tls/encryption.key",
     "tls/service-account.key",
+    "tls/settings",
     "tls/trust.json",
     "token",
     "server-token",
@@ -31,7 +32,12 @@ pub fn revert(operator: &mut Operator) -> Result<()> {
     let server = &mut operator.machines[index];
     server.stop()?;
     server.note("revert the disk");
-    copy_disk(&image, &server.data_dir)
+    copy_disk(&image, &server.data_dir)?;
+    if operator.disk_images[&index].server_urls != operator.writer.state().servers {
+        // The manual's step, since no broadcast finds a server that was restored after the image was saved.
+        operator.configure_join(index, next_server(index))?;
+    }
+    Ok(())
 }
 
 /// Boots an image of a server's disk on the spare host, while that server runs.
@@ -111,7 +117,10 @@ fn disk_image(operator: &mut Operator, index: usize) -> Result<PathBuf> {
         server.stop()?;
         server.note("save an image of the disk");
         copy_disk(&server.data_dir, &image)?;
+        let server_urls = operator.writer.state().servers.clone();
+        operator.disk_images.insert(index, DiskImage { settings: operator.settings.clone(), server_urls });
         operator.settle()?;
     }
+    operator.settings.meet(&operator.disk_images[&index].settings);
     Ok(image)
 }

@@ -63,6 +63,7 @@ pub fn cluster_in_place(operator: &mut Operator) -> Result<()> {
         interrupt_soon(&mut operator.rng, &mut process)?;
         process.finish()?;
     }
+    operator.settings.meet(&point.ledger.settings);
     roll_back(operator, index, &command, point)?;
     reconcile_after_restore(operator)
 }
@@ -77,6 +78,7 @@ pub fn cluster_onto_new_disks(operator: &mut Operator) -> Result<()> {
         erase_disk(&server.data_dir)?;
         server.join_flags.clear();
     }
+    operator.settings.restore_onto_new_disks(&point.ledger.settings);
     roll_back(operator, index, &point.restore_command(), point)?;
     SERVERS.filter(|other| *other != index).try_for_each(|other| operator.configure_join(other, index))?;
     reconcile_after_restore(operator)
