@@ -6,6 +6,7 @@
 //! - [`api`], [`netns_runtime`]: HTTP requests from a test host
 //! - [`cluster`]: a server, agents and kubectl
 //! - [`servers`]: further servers of a cluster
+//! - [`control_plane`], [`restrictions`]: servers with flags of their own, and what each of them enforces
 //! - [`objects`], [`traffic`]: a web server with its Ingress, and background requests
 //! - [`compat`]: what earlier releases stored and accepted
 //!
@@ -14,10 +15,12 @@
 
 pub mod api;
 pub mod compat;
+pub mod control_plane;
 pub mod images;
 pub mod machine;
 pub mod netns_runtime;
 pub mod objects;
+pub mod restrictions;
 pub mod servers;
 pub mod traffic;
 

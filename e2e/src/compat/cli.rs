@@ -22,6 +22,9 @@ pub struct Entry {
     pub env: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default: Option<String>,
+    /// Not recorded.
+    #[serde(skip)]
+    pub is_cluster_setting: bool,
 }
 
 /// Lists `command`, its flags, and the same for all of its subcommands.
@@ -69,6 +72,7 @@ fn flags(command: &str, help: &str) -> Vec<Entry> {
             takes_value: signature.contains('<'),
             env: annotation("[env: ", ']').map(|name| name.trim_end_matches('=').to_owned()),
             default: annotation("[default: ", ']'),
+            is_cluster_setting: description.contains(". Cluster setting"),
         }));
     }
     entries.retain(|entry| !matches!(entry.flag.as_deref(), Some("-h" | "--help")));

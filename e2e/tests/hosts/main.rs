@@ -50,6 +50,8 @@ mod rootless;
 mod server_address;
 mod server_failover;
 mod server_node;
+mod settings_command;
+mod settings_inheritance;
 mod shared_token;
 mod single_node;
 mod snapshot;
