@@ -94,6 +94,7 @@ compat: nextest-setup suite-setup $(CSI_PROGRAMS)/driver $(CSI_PROGRAMS)/registr
 	$(COMPAT) upgrade --from $(PREVIOUS_BUILD) --to $(SUITE_BINARY) --csi-programs $(CSI_PROGRAMS)
 	$(call second-tier,test(=upgrade_command::upgrades_from_a_url_and_rolls_back))
 	$(COMPAT) trash --from $(PREVIOUS_BUILD) --to $(SUITE_BINARY)
+	$(COMPAT) settings --from $(PREVIOUS_BUILD) --to $(SUITE_BINARY)
 
 # Regenerates docs/reference/cli.md. `test` fails while that page is outdated.
 docs: build-setup

@@ -2,6 +2,7 @@
 
 mod csi;
 mod record;
+mod settings;
 mod trash;
 mod upgrade;
 
@@ -39,6 +40,15 @@ enum Command {
         #[arg(long)]
         csi_programs: PathBuf,
     },
+    /// Upgrade three servers of 0.3.0 with equal and with differing flags, and roll them back.
+    Settings {
+        /// The binary of 0.3.0.
+        #[arg(long)]
+        from: PathBuf,
+        /// The binary that they are upgraded to.
+        #[arg(long)]
+        to: PathBuf,
+    },
     /// Roll a cluster with a filled trash back to 0.3.0, and upgrade it again.
     Trash {
         /// The binary of 0.3.0.
@@ -57,6 +67,7 @@ fn main() -> Result<()> {
         Command::Upgrade { from, to, csi_programs } => {
             upgrade::run(from.canonicalize()?, to.canonicalize()?, &csi_programs.canonicalize()?)
         }
+        Command::Settings { from, to } => settings::run(&from.canonicalize()?, &to.canonicalize()?),
         Command::Trash { from, to } => trash::run(&from.canonicalize()?, &to.canonicalize()?),
     }
 }
