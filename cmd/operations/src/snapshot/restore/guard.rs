@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use futures_util::future::join_all;
 use reporting::{Reporter, Result, bail};
 use store::{Lineage, MemberInfo};
 
@@ -29,8 +28,8 @@ pub async fn check_cluster_is_down(
     reporter: &Reporter,
 ) -> Result<Lineage> {
     let mut urls = probe::member_urls(members).await;
-    let callers = join_all(urls.iter().map(|url| probe::callers(url))).await;
-    urls.extend(callers.into_iter().flatten());
+    let callers = probe::callers(&urls, &probe::own_ips()).await;
+    urls.extend(callers);
     let Some(RunningServer { url, has_leader }) = probe.find(&urls).await else { return Ok(Lineage::Successor) };
     if !has_leader {
         reporter.warning(format!(

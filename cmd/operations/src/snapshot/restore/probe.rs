@@ -1,6 +1,12 @@
 //! Finds the running servers of a cluster, for a machine whose own server is stopped or lost.
 
-use std::{collections::BTreeSet, fs, net::SocketAddr, path::Path, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fs,
+    net::{IpAddr, SocketAddr},
+    path::Path,
+    time::Duration,
+};
 
 use admin_client::{AdminClient, KubeContext};
 use api::cluster_api::{ClusterStatus, paths};
@@ -11,7 +17,10 @@ use tokio::{
     net::TcpListener,
     time::{Instant, sleep, timeout},
 };
-use utils::lan_discovery::{self, DiscoveryId};
+use utils::{
+    host_address,
+    lan_discovery::{self, DiscoveryId},
+};
 
 use super::keys::CA;
 
@@ -24,6 +33,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const LISTEN_TIME: Duration = Duration::from_secs(1);
 /// Agents connect too, and each caller costs a few sockets.
 const MAX_CALLERS: usize = 200;
+/// Each costs a socket per port, and a node may hold hundreds of load balancer addresses.
+const MAX_OWN_IPS: usize = 64;
 
 pub struct RunningServer {
     pub url: String,
@@ -98,11 +109,30 @@ pub async fn member_urls(members: &[MemberInfo]) -> BTreeSet<String> {
     urls
 }
 
-/// Listens at a member's URL, if it is on this machine, and returns the likely URLs of those who connect. This finds
-/// the servers that joined after a snapshot, when no store is left to list them.
-pub async fn callers(url: &str) -> BTreeSet<String> {
+/// Listens at the members' URLs that are on this machine, and at their ports on `own_ips`. Returns the likely URLs of
+/// those who connect. This finds the servers that joined or moved after a snapshot, when no store is left to list them.
+pub async fn callers(member_urls: &BTreeSet<String>, own_ips: &[IpAddr]) -> BTreeSet<String> {
+    let mut addresses = BTreeSet::new();
+    for member in member_urls.iter().filter_map(|url| address(url)) {
+        addresses.insert(member);
+        addresses.extend(own_ips.iter().map(|ip| SocketAddr::new(*ip, member.port())));
+    }
+    join_all(addresses.into_iter().map(callers_at)).await.into_iter().flatten().collect()
+}
+
+/// Returns the addresses that a member on this machine may have moved to: those on LANs, then those of tunnels too.
+pub fn own_ips() -> Vec<IpAddr> {
+    let mut ips = host_address::candidates();
+    for entry in nix::ifaddrs::getifaddrs().into_iter().flatten() {
+        let ip = entry.address.and_then(host_address::ip_of).filter(|ip| !ip.is_loopback() && !ips.contains(ip));
+        ips.extend(ip);
+    }
+    ips.truncate(MAX_OWN_IPS);
+    ips
+}
+
+async fn callers_at(address: SocketAddr) -> BTreeSet<String> {
     let mut urls = BTreeSet::new();
-    let Some(address) = address(url) else { return urls };
     let Ok(listener) = TcpListener::bind(address).await else { return urls };
     let accept = async {
         while urls.len() < MAX_CALLERS
@@ -130,4 +160,24 @@ async fn check(client: &AdminClient, url: &str) -> Option<RunningServer> {
     let checks = request.send().await.ok()?.text().await.ok()?;
     let has_leader = checks.contains("[+]etcd ");
     (has_leader || checks.contains("[-]etcd ")).then(|| RunningServer { url: url.to_owned(), has_leader })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use tokio::net::TcpStream;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn finds_a_server_that_dials_this_machine_at_a_new_address() {
+        let new_address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap().local_addr().unwrap();
+        let stored = BTreeSet::from([format!("https://192.0.2.1:{}", new_address.port())]);
+        let own_ips = [new_address.ip()];
+        // The listener is bound at the first poll, which comes first.
+        let (found, dialed) = tokio::join!(callers(&stored, &own_ips), TcpStream::connect(new_address));
+        dialed.unwrap();
+        assert_eq!(found, BTreeSet::from([format!("https://{new_address}")]));
+    }
 }
