@@ -11,6 +11,7 @@ pub(super) mod disable_hint;
 pub mod kubeconfig_flag;
 mod object;
 pub mod overlay;
+pub mod rollback_drop_in;
 pub(super) mod schema;
 pub mod service;
 mod service_repository;

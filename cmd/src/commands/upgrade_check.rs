@@ -29,7 +29,7 @@ use crate::{
 pub fn run(mode: Option<OsString>) -> Result<ExitCode> {
     let args = config_check::read_arguments()?;
     let is_rollback = mode.is_some_and(|mode| mode == config_check::ROLLBACK_MODE);
-    let checked = if is_rollback { check_rollback(&args) } else { check(&args) };
+    let checked = if is_rollback { rollback::check(&args) } else { check(&args) };
     let Err(error) = checked else { return Ok(ExitCode::SUCCESS) };
     errln!("{}", one_line(&error));
     Ok(ExitCode::from(config_check::REFUSAL_CODE))
@@ -42,14 +42,6 @@ fn check(args: &[OsString]) -> Result<()> {
             Keys::load(&flags.upgrade.release_key)?;
             check_node(flags.data.data_dir, flags.node)
         }
-        _ => Ok(()),
-    }
-}
-
-/// Whether the flags are valid is for the other release to say.
-fn check_rollback(args: &[OsString]) -> Result<()> {
-    match parse::parse_quietly(args) {
-        Ok(Command::Server(flags)) => rollback::check(&flags),
         _ => Ok(()),
     }
 }

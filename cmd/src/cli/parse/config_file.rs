@@ -6,9 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use api::release_0_3_0;
 use input::Node;
 
 use super::{
+    rollback_drop_in,
     schema::Schema,
     setting::{Report, Setting, Settings, Source, Value},
 };
@@ -57,7 +59,17 @@ impl ConfigFiles {
     }
 
     /// Merges the files. A later `key` replaces the earlier values, and `key+` appends to them.
-    pub fn settings(self, schema: &Schema, report: &mut Report) -> Settings {
+    pub fn settings(mut self, schema: &Schema, report: &mut Report) -> Settings {
+        let for_rollback = self.0.extract_if(.., |(_, content)| content.as_deref().is_ok_and(rollback_drop_in::is_one));
+        for (path, _) in for_rollback {
+            let note = format!("not used: it is only for a rollback to {}", release_0_3_0::VERSION);
+            report.note(&path.display().to_string(), &note);
+        }
+        self.read(schema, report, texts)
+    }
+
+    /// Like [`ConfigFiles::settings`], with each [`rollback_drop_in`].
+    pub fn settings_of_old_release(self, schema: &Schema, report: &mut Report) -> Settings {
         self.read(schema, report, texts)
     }
 

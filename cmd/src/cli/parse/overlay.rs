@@ -112,7 +112,7 @@ fn read_server(schema: &Schema, settings: Settings) -> (Given, Server, PathBuf) 
 }
 
 impl Given {
-    fn read(schema: &Schema, settings: Settings) -> Given {
+    pub(super) fn read(schema: &Schema, settings: Settings) -> Given {
         let service_cidr = settings.get("service-cidr").and_then(|setting| setting.texts().pop());
         let default_dns = Networks::default_dns(service_cidr.as_deref()).map(|ip| vec![ip.to_string()]);
         let mut readings = BTreeMap::new();

@@ -1,6 +1,13 @@
-//! Refuses a rollback after which a server would silently lose settings of the cluster. See `api::release_0_3_0`.
+//! Refuses a rollback after which a server would not start, or would silently lose settings of the cluster. See
+//! `api::release_0_3_0`.
 
-use anyhow::{Context, Result, bail};
+use std::{
+    ffi::OsString,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result, bail, ensure};
 use api::release_0_3_0::VERSION;
 use cluster_settings::{
     Values,
@@ -13,16 +20,52 @@ use machine::paths::DEFAULT_CONFIG;
 use serde_json::json;
 use utils::AtomicFile;
 
-use crate::cli::{flags, parse::overlay};
+use crate::{
+    cli::{
+        flags::{self, Command},
+        parse::{
+            self,
+            overlay::{self, Given},
+            rollback_drop_in,
+        },
+    },
+    wiring::join,
+};
 
 /// They are also names of k3s, which imply `--node` in a config file.
 const IMPLY_NODE: [&str; 2] = ["disable-kube-proxy", "disable-network-policy"];
 
-/// Fails if the server's own flags differ from the settings that it has. Writes the drop-in that completes them.
-pub fn check(flags: &flags::Server) -> Result<()> {
+/// Drop-ins are numbered with three digits.
+const MAX_DROP_INS_PER_VERSION: usize = 1000;
+
+/// Whether the flags are valid is for the other release to say.
+pub fn check(args: &[OsString]) -> Result<()> {
+    let Ok(Command::Server(flags)) = parse::parse_quietly(args) else { return Ok(()) };
+    check_join(&flags)?;
+    check_settings(&flags, &rollback_drop_in::given_to_old_release(args))
+}
+
+/// 0.3.0 takes `--join` only with a token for servers. Its own check passes the agents' secret, and its start fails.
+fn check_join(flags: &flags::Server) -> Result<()> {
+    if flags.join.is_empty() {
+        return Ok(());
+    }
+    // A member ignores a token file that it cannot read.
+    let Ok(token) = flags.token_file.read_or(flags.token.clone()) else { return Ok(()) };
+    ensure!(
+        token.is_some() && !join::keeps_agent_token(&flags.data.data_dir, token.as_deref()),
+        "minik8s {VERSION} takes --join only with the servers' token: remove --join (`join` in {DEFAULT_CONFIG}), \
+         which a member needs only to find the others, and try again"
+    );
+    Ok(())
+}
+
+/// Fails if what 0.3.0 would read differs from the settings that the server has. Writes the drop-in that completes it.
+fn check_settings(flags: &flags::Server, of_old_release: &Given) -> Result<()> {
     let Some(given) = &flags.cluster.given else { return Ok(()) };
     let server = given.server(overlay::read_local(&flags.data.data_dir)?);
-    let own = server.sources.iter().filter_map(|(name, own)| Some((name.clone(), own.value.clone()?)));
+    let sources = of_old_release.sources(server.local.seen.as_ref());
+    let own = sources.into_iter().filter_map(|(name, own)| Some((name, own.value?)));
     let mut missing = values::changes_between(&Values::from_iter(own), &server.running);
     // In 0.3.0 a certificate has only its server's names, and only a node has registries.
     missing.retain(|name, _| !values::is_set(name) && (flags.is_node || name != REGISTRIES));
@@ -32,16 +75,29 @@ pub fn check(flags: &flags::Server) -> Result<()> {
     let directory = Directory::of(&flags.data.data_dir);
     let files_dir = directory.path().join("rollback");
     files::write(&files_dir, &server.running)?;
-    // It sorts after the user's drop-ins, and after that of an earlier rollback.
-    let drop_in = directory.path().join(format!("zz-settings-{:06}.yaml", server.local.settings.stamp.version));
     let text = to_config(&missing, &files_dir.to_string_lossy(), flags.is_node);
-    AtomicFile::new(&drop_in).write(text).with_context(|| format!("cannot write {}", drop_in.display()))?;
+    let drop_in = write_drop_in(directory.path(), server.local.settings.stamp.version, &text)?;
     bail!(
         "minik8s {VERSION} reads only a server's own flags, and this server's differ from the cluster's in {}: copy {} \
          to {DEFAULT_CONFIG}.d, remove these settings from its command line and environment, and try again",
         Vec::from_iter(missing.into_keys()).join(", "),
         drop_in.display()
     )
+}
+
+/// Replaces no earlier drop-in, because its copies are recognized by it.
+fn write_drop_in(dir: &Path, version: u64, settings: &str) -> Result<PathBuf> {
+    for number in 0..MAX_DROP_INS_PER_VERSION {
+        // It sorts after the user's drop-ins, and after the earlier ones.
+        let path = dir.join(format!("zz-settings-{version:06}-{number:03}.yaml"));
+        let content = rollback_drop_in::content(&path, settings);
+        if fs::read_to_string(&path).is_ok_and(|earlier| earlier != content) {
+            continue;
+        }
+        AtomicFile::new(&path).write(content).with_context(|| format!("cannot write {}", path.display()))?;
+        return Ok(path);
+    }
+    bail!("{} has too many drop-ins", dir.display())
 }
 
 fn to_config(changes: &Changes, files_dir: &str, is_node: bool) -> String {
@@ -64,41 +120,72 @@ fn to_config(changes: &Changes, files_dir: &str, is_node: bool) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use cluster_settings::{
         local::Local,
         record::{Settings, Stamp},
     };
+    use machine::data_dir::store_dir;
 
     use super::*;
-    use crate::cli::{flags::Command, parse::parse_config};
+
+    /// Writes the config file of a server in `dir`, and returns its command line.
+    fn configure(dir: &Path, text: &str) -> [OsString; 4] {
+        let config = dir.join("config.yaml");
+        fs::write(&config, format!("data-dir: {}\n{text}", dir.display())).unwrap();
+        ["minik8s".into(), "server".into(), "--config".into(), config.into()]
+    }
 
     #[test]
-    fn drop_in_completes_the_flags() {
+    fn drop_in_completes_the_flags_only_for_the_old_release() {
         let dir = tempfile::tempdir().unwrap();
-        let config = dir.path().join("config.yaml");
-        let text = format!("data-dir: {}\nsnapshot-keep: 2", dir.path().display());
-        let parse = || match parse_config("server", &config, &text) {
-            Ok(Command::Server(flags)) => *flags,
+        let args = configure(dir.path(), "snapshot-keep: 2");
+        let sources = || match parse::parse_quietly(&args) {
+            Ok(Command::Server(flags)) => flags.cluster.given.as_ref().map(|given| given.sources(None)),
             other => panic!("{other:?}"),
         };
-        check(&parse()).unwrap();
+        check(&args).unwrap();
 
+        let seen = sources();
+        let directory = Directory::of(dir.path());
+        let write_copy = |version: u64, values: Values| {
+            let settings = Settings { stamp: Stamp { generation: 0, version }, values, ..Settings::default() };
+            directory.write(&Local { settings, seen: seen.clone(), ..Local::default() }).unwrap();
+        };
         let values = Values::from([
             ("disable-dns".to_owned(), values::of_texts(["true"])),
             ("audit-policy-file".to_owned(), files::of_content("audit-policy-file", b"rules")),
         ]);
-        let settings = Settings { stamp: Stamp { generation: 0, version: 7 }, values, ..Settings::default() };
-        let seen = parse().cluster.given.map(|given| given.sources(None));
-        let directory = Directory::of(dir.path());
-        directory.write(&Local { settings, seen, ..Local::default() }).unwrap();
-        let refusal = check(&parse()).unwrap_err().to_string();
+        write_copy(7, values.clone());
+        let refusal = check(&args).unwrap_err().to_string();
         assert!(refusal.contains("audit-policy-file, disable-dns, snapshot-keep: copy"), "{refusal}");
 
-        let drop_ins = dir.path().join("config.yaml.d");
-        fs::create_dir(&drop_ins).unwrap();
-        fs::copy(directory.path().join("zz-settings-000007.yaml"), drop_ins.join("settings.yaml")).unwrap();
-        check(&parse()).unwrap();
+        let drop_in = dir.path().join("config.yaml.d/settings.yaml");
+        fs::create_dir(dir.path().join("config.yaml.d")).unwrap();
+        fs::copy(directory.path().join("zz-settings-000007-000.yaml"), &drop_in).unwrap();
+        check(&args).unwrap();
+        assert!(sources() == seen, "the drop-in counts as a change of the flags");
+
+        write_copy(8, values.into_iter().filter(|(name, _)| name != "disable-dns").collect());
+        let refusal = check(&args).unwrap_err().to_string();
+        assert!(refusal.contains("in disable-dns: copy"), "{refusal}");
+
+        fs::write(&drop_in, fs::read_to_string(&drop_in).unwrap() + "snapshot-interval: 7h\n").unwrap();
+        assert!(sources().is_some_and(|sources| sources.contains_key("snapshot-interval")), "an edit is ignored");
+    }
+
+    #[test]
+    fn join_needs_the_servers_token() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("token"), "m8s1.ab.of-agents\n").unwrap();
+        store::prepare_join(&store_dir(dir.path()), 7).unwrap();
+        for (text, is_refused) in [
+            ("join: https://a:6443", true),
+            ("join: https://a:6443\ntoken: of-agents", true),
+            ("join: https://a:6443\ntoken: of-servers", false),
+            ("token: of-agents", false),
+        ] {
+            let result = check(&configure(dir.path(), text));
+            assert_eq!(result.is_err_and(|error| error.to_string().contains("remove --join")), is_refused, "{text}");
+        }
     }
 }
