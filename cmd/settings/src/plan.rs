@@ -60,6 +60,8 @@ pub struct Cluster {
     pub member: u64,
     /// Names by ID.
     pub members: BTreeMap<u64, String>,
+    /// The members that are known to run a release which enforces only its own flags. See `api::release_0_3_0`.
+    pub old_members: BTreeSet<u64>,
     pub generation: u64,
     /// See [`Record::copy_since`].
     pub copy_since: Option<u64>,

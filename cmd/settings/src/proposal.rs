@@ -23,6 +23,8 @@ pub struct Proposal {
 pub enum Refusal {
     #[error("the servers' settings have not been adopted yet: start and upgrade {0}, or remove it")]
     NotAdopted(String),
+    #[error("{0} runs a release that would not enforce the change: upgrade it, or remove it")]
+    OldServer(String),
     #[error("another change of the settings is under way: try again when it has ended")]
     Busy,
     #[error("{0}")]
@@ -69,6 +71,9 @@ impl Proposal {
         cluster: &Cluster,
         user: &str,
     ) -> Result<(Record, Trial), Refusal> {
+        if let Some((_, name)) = cluster.labels().into_iter().find(|(id, _)| cluster.old_members.contains(id)) {
+            return Err(Refusal::OldServer(name));
+        }
         let mut next = plan::repair(record, server, cluster);
         if next.turn.is_some() || next.rollout.is_some() || server.target(&next).values != server.running {
             return Err(Refusal::Busy);

@@ -153,6 +153,11 @@ fn stub(name: &str, value: &Value) -> Value {
 }
 
 impl Record {
+    /// Whether the cluster has settings that a member has not reported to run with.
+    pub fn is_behind(&self, member: u64) -> bool {
+        self.settings.is_adopted() && self.reports.get(&member).is_none_or(|report| report.stamp != self.settings.stamp)
+    }
+
     /// Adds a change to the history, and returns its ID.
     pub fn log(&mut self, author: &Author<'_>, differences: Vec<Difference>, phase: Phase) -> u64 {
         let id = self.changes.last().map_or(1, |last| last.id + 1);

@@ -11,6 +11,8 @@ use crate::{
     values,
 };
 
+const OLD_RELEASE: &str = "its release enforces only its own flags, and not the cluster's settings: upgrade it";
+
 /// Before the adoption, the settings are those of the server that reports this.
 pub fn describe(record: &Record, server: &Server, cluster: &Cluster) -> SettingsStatus {
     let local = &server.local.settings;
@@ -23,6 +25,12 @@ pub fn describe(record: &Record, server: &Server, cluster: &Cluster) -> Settings
         (name.clone(), BTreeMap::from_iter(shown))
     };
     let of_server = |(id, name): (&u64, &String)| match record.reports.get(id) {
+        report if cluster.old_members.contains(id) && record.is_behind(*id) => ServerSettings {
+            name: name.clone(),
+            version: report.map(|report| report.stamp.version),
+            overridden: Vec::new(),
+            problems: vec![OLD_RELEASE.to_owned()],
+        },
         Some(report) => ServerSettings {
             name: name.clone(),
             version: Some(report.stamp.version),

@@ -134,7 +134,10 @@ async fn carry_out(target: &Target, request: &ChangeRequest, kept: &[String], ch
     match target {
         _ if differences.is_empty() => outln!("unchanged"),
         Target::Cluster(_) => outln!("applied on all servers that run; the others take it before they serve"),
-        Target::LocalCopy(_) => outln!("saved: start the server, which checks the change and gives it to the cluster"),
+        Target::LocalCopy(_) => {
+            outln!("saved: start the server, which checks the change and gives it to the cluster");
+            outln!("repeat this on each server that does not start: it exits before it can get the change");
+        }
     }
     change.finish(!differences.is_empty(), json!({"differences": differences, "kept": kept}))
 }

@@ -38,6 +38,10 @@ fn with_equal_flags(plane: &mut ControlPlane, from: &Path, to: &Path) -> Result<
     for name in Restriction::ALL.map(Restriction::setting) {
         ensure!(status["settings"].get(name).is_some(), "{name} is not adopted: {status}");
     }
+    restart(plane, 2, from, EQUAL)?;
+    let refusal = String::from_utf8(plane.servers[0].output("settings set snapshot-keep=9")?.stderr)?;
+    ensure!(refusal.contains("runs a release that would not enforce the change"), "{refusal}");
+    restart(plane, 2, to, EQUAL)?;
     roll_back(plane, from, EQUAL)?;
     upgrade(plane, to, EQUAL, &[])
 }

@@ -32,6 +32,7 @@ pub struct Machine {
 pub struct World {
     pub record: Record,
     pub machines: Vec<Machine>,
+    pub old_members: BTreeSet<u64>,
     pub generation: u64,
     pub copy_since: Option<u64>,
     pub idle: Duration,
@@ -54,7 +55,8 @@ impl World {
     fn cluster(&self, index: usize) -> Cluster {
         let members = (0..self.machines.len() as u64).map(|id| (id, format!("s{id}"))).collect();
         let World { generation, copy_since, idle, .. } = *self;
-        Cluster { member: index as u64, members, generation, copy_since, idle, time: String::new() }
+        let old_members = self.old_members.clone();
+        Cluster { member: index as u64, members, old_members, generation, copy_since, idle, time: String::new() }
     }
 
     fn can_run(&self, index: usize, values: &Values) -> bool {
@@ -251,6 +253,21 @@ fn stopped_server_neither_holds_up_a_change_nor_misses_it() {
     world.settle();
     world.start(2);
     assert!(world.machines[2].process.is_none(), "it serves with other settings than the cluster's");
+}
+
+#[test]
+fn server_of_an_old_release_blocks_a_request_and_is_reported_after_a_change_by_flags() {
+    let mut world = World::start_with(&["", "", ""]);
+    world.machines[2].process = None;
+    world.old_members.insert(2);
+    let problems = |world: &World| {
+        let status = status::describe(&world.record, &Server::default(), &world.cluster(0));
+        Vec::from_iter(status.servers.iter().map(|server| server.problems.len()))
+    };
+    assert_eq!(world.set(0, "encrypt=a"), Err(Refusal::OldServer("s2".to_owned())));
+    assert_eq!(problems(&world), [0, 0, 0]);
+    world.install(0, "encrypt=a");
+    assert_eq!(problems(&world), [0, 0, 1]);
 }
 
 #[test]

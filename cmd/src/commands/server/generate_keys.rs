@@ -43,7 +43,7 @@ fn consequence(file: &str) -> &'static str {
     match file {
         "tls/ca.crt" | "tls/ca.key" => "with a new CA, all users need new kubeconfigs, and all nodes new tokens",
         "tls/service-account.key" => "with a new key, the tokens that it signed are refused: recreate their pods",
-        "tls/encryption.key" => "no other key can read the cluster's Secrets",
+        "tls/encryption.key" => "it cannot be generated, because no other key can read the Secrets and the settings",
         _ => "machines that join from now on need the new token",
     }
 }

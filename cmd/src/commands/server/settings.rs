@@ -7,9 +7,11 @@
 //! - `start`: from the flags and the copy to the setup of a run
 //! - `change`: an administrator's change, and its check; `watch`: the files that the server's own flags name
 //! - `handler`: what the API server calls; `record`: reads and writes the record
+//! - `old_members`: the servers whose release keeps no settings
 
 mod change;
 mod handler;
+mod old_members;
 mod record;
 mod start;
 mod watch;
@@ -142,11 +144,20 @@ impl Keeper<'_> {
 
     /// Returns when the server must start again with other settings, or cannot have the cluster's.
     pub async fn run(&mut self, store: SettingsStore) -> Result<StopReason> {
+        let machine = self.machine;
+        let handler = Arc::clone(&self.handler);
+        tokio::select! {
+            result = self.follow_record(&store) => result,
+            never = old_members::watch(&machine.data_dir, &store, &handler) => match never {},
+        }
+    }
+
+    async fn follow_record(&mut self, store: &SettingsStore) -> Result<StopReason> {
         let mut reread = pin!(watch::reread_later(self.given.clone()));
         loop {
             // Watch before reading, so that no change is missed.
             let watcher = store.watch();
-            if let Some(target) = self.reconcile(&store).await? {
+            if let Some(target) = self.reconcile(store).await? {
                 self.begin_restart(target);
                 // Their clients get a 503 now, and do not hold up the stop.
                 while self.requests.try_recv().is_ok() {}
@@ -163,7 +174,7 @@ impl Keeper<'_> {
             };
             tokio::select! {
                 () = record_changed => {}
-                Some(request) = self.requests.recv() => self.answer(&store, request).await,
+                Some(request) = self.requests.recv() => self.answer(store, request).await,
                 given = &mut reread => {
                     self.take_edits(given).await;
                     reread.set(watch::reread_later(self.given.clone()));
@@ -311,6 +322,7 @@ impl Keeper<'_> {
 fn unusable(reason: &str) -> anyhow::Error {
     anyhow!(
         "this server cannot run with the cluster's settings: {reason}. Change them through another server with \
-         `minik8s settings`, or here with `minik8s settings set --offline`"
+         `minik8s settings`. If no server starts, repeat the change on each with `minik8s settings set --offline` or \
+         `unset --offline`, and then start them all"
     )
 }

@@ -18,6 +18,7 @@ use utils::text::size;
 use super::{
     Keeper,
     handler::{Request, internal},
+    old_members,
     record::{self, Observation},
 };
 use crate::cli::parse::setting_changes;
@@ -49,7 +50,10 @@ impl Keeper<'_> {
         if !request.from_servers.is_empty() {
             candidates.extend(record::peer_passphrases(store).await);
         }
-        let observed = self.observe(store, candidates).await.map_err(internal)?;
+        let old_members =
+            old_members::find(&self.machine.data_dir, store, |_| !request.dry_run).await.map_err(internal)?;
+        let mut observed = self.observe(store, candidates).await.map_err(internal)?;
+        observed.cluster.old_members = old_members;
         let Observation { record, cluster, .. } = &observed;
         let proposal = proposal::propose(record, &self.server, cluster, &request).map_err(refuse)?;
         let (differences, needs_restart) = (proposal.differences.clone(), proposal.needs_restart);
@@ -141,7 +145,9 @@ fn normalize(request: &mut ChangeRequest) -> Result<(), String> {
 
 fn refuse(refusal: Refusal) -> Status {
     match refusal {
-        Refusal::NotAdopted(_) | Refusal::Busy => Status::new(Reason::Conflict, refusal.to_string()),
+        Refusal::NotAdopted(_) | Refusal::OldServer(_) | Refusal::Busy => {
+            Status::new(Reason::Conflict, refusal.to_string())
+        }
         Refusal::Invalid(message) => Status::bad_request(message),
     }
 }

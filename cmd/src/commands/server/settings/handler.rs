@@ -1,5 +1,7 @@
 //! What the API server calls. Reports are made on the spot, and what changes anything is passed to the keeper.
 
+use std::collections::BTreeSet;
+
 use api::cluster_api::cluster_settings::{ChangeRequest, ChangeResponse, SettingsStatus};
 use apiserver::{RequestCredentials, SettingsHandler, SettingsStore};
 use cluster_settings::{Value, keyring::Keyring, local::Export, plan::Server, status, table};
@@ -37,6 +39,8 @@ pub struct Handler {
     /// As the keeper last published it.
     server: Mutex<Server>,
     pub keyring: Mutex<Keyring>,
+    /// As [`super::old_members::watch`] last found them.
+    pub old_members: Mutex<BTreeSet<u64>>,
     requests: mpsc::Sender<Request>,
 }
 
@@ -54,7 +58,13 @@ pub struct ChangeCall {
 impl Handler {
     pub fn new(server: &Server, keyring: Keyring) -> (Handler, mpsc::Receiver<Request>) {
         let (requests, receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        (Handler { server: Mutex::new(server.clone()), keyring: Mutex::new(keyring), requests }, receiver)
+        let handler = Handler {
+            server: Mutex::new(server.clone()),
+            keyring: Mutex::new(keyring),
+            old_members: Mutex::default(),
+            requests,
+        };
+        (handler, receiver)
     }
 
     pub fn publish(&self, server: &Server) {
@@ -72,7 +82,8 @@ impl SettingsHandler for Handler {
     }
 
     fn status(&self, store: &SettingsStore) -> Result<SettingsStatus, Status> {
-        let observed = Observation::take(store, &mut Keyring::default(), &[]).map_err(internal)?;
+        let mut observed = Observation::take(store, &mut Keyring::default(), &[]).map_err(internal)?;
+        observed.cluster.old_members.clone_from(&self.old_members.lock());
         Ok(status::describe(&observed.record, &self.server.lock(), &observed.cluster))
     }
 

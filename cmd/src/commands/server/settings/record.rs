@@ -1,6 +1,9 @@
 //! Reads and writes the record of the settings, and gets from other servers the passphrases that it only names.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use anyhow::Result;
 use apiserver::SettingsStore;
@@ -48,6 +51,7 @@ fn cluster(store: &SettingsStore) -> Cluster {
     Cluster {
         member,
         members: ids.map(|id| (id, records.get(&id).map(|info| info.name.clone()).unwrap_or_default())).collect(),
+        old_members: BTreeSet::new(),
         generation: snapshot.generation(),
         copy_since: snapshot.copy_since(),
         idle: Duration::ZERO,
