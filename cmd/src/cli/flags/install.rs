@@ -27,7 +27,9 @@ pub struct Install {
 impl Install {
     /// Takes this command's own options out of `args`, where clap leaves those that follow the first argument.
     pub fn parse_trailing_options(self) -> Result<Install, clap::Error> {
-        let mut command = Install::augment_args(Command::new("install").no_binary_name(true));
+        // With hyphens allowed, clap would take `-ojson` and `-o=json` for values of `args`.
+        let mut command = Install::augment_args(Command::new("install").no_binary_name(true))
+            .mut_arg("args", |args| args.allow_hyphen_values(false));
         // Adds `--help`.
         command.build();
         let mut own = Vec::new();
