@@ -160,11 +160,13 @@ fn refuses_privileged_pod(server: &Server) -> Result<bool> {
     }
 }
 
+/// Asks for what RBAC allows anonymous clients, because a denied request gets 401 too. A health check would not do: a
+/// starting server responds to it before it has the cluster's settings.
 fn refuses_anonymous_request(server: &Server) -> Result<bool> {
-    let curl = format!("curl -sSk -m 10 --noproxy '*' -o /dev/null -w '%{{http_code}}' {}{NAMESPACE}", server.url());
+    let curl = format!("curl -sSk -m 10 --noproxy '*' -o /dev/null -w '%{{http_code}}' {}/version", server.url());
     match server.host.sh(&curl)?.as_str() {
         "401" => Ok(true),
-        "403" => Ok(false),
+        "200" => Ok(false),
         code => bail!("an anonymous request gets {code}"),
     }
 }
