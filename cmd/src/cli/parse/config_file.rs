@@ -75,8 +75,11 @@ impl ConfigFiles {
 
     /// Reads one file, in which a key without a value gives a setting without values.
     pub fn changes(path: &Path, schema: &Schema, report: &mut Report) -> Settings {
-        ConfigFiles(vec![(path.to_owned(), input::read(path))]).read(schema, report, |name, node, takes_value| {
-            if node.is_null() { Ok(Vec::new()) } else { texts(name, node, takes_value) }
+        ConfigFiles(vec![(path.to_owned(), input::read(path))]).read(schema, report, |key, node, takes_value| {
+            if key.ends_with('+') {
+                return Err("`+` cannot append to a setting of the cluster: remove it, and list all values");
+            }
+            if node.is_null() { Ok(Vec::new()) } else { texts(key, node, takes_value) }
         })
     }
 
@@ -98,7 +101,7 @@ impl ConfigFiles {
                     continue;
                 };
                 let origin = format!("{location}: {name}");
-                let Ok(texts) = texts(name, node, takes_value).inspect_err(|error| report.problem(&origin, error))
+                let Ok(texts) = texts(text, node, takes_value).inspect_err(|error| report.problem(&origin, error))
                 else {
                     continue;
                 };
@@ -134,7 +137,8 @@ fn document(text: &str) -> Result<Node, String> {
     Ok(document)
 }
 
-fn texts(name: &str, node: &Node, takes_value: bool) -> Result<Vec<String>, &'static str> {
+fn texts(key: &str, node: &Node, takes_value: bool) -> Result<Vec<String>, &'static str> {
+    let name = key.strip_suffix('+').unwrap_or(key);
     if name == "config" {
         return Err("a config file cannot name another one: use a drop-in");
     }

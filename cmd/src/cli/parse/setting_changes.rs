@@ -181,4 +181,12 @@ mod tests {
         let expected = format!("acme-email=default registries={}/r.yaml tls-san=a|b", dir.path().display());
         assert_eq!(describe(from_file(&path)), expected);
     }
+
+    #[test]
+    fn file_cannot_append() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "tls-san+: [b]").unwrap();
+        let error = describe(from_file(file.path()));
+        assert!(error.contains("line 1: tls-san: `+` cannot append"), "{error}");
+    }
 }
