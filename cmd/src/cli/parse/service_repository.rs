@@ -40,11 +40,11 @@ pub fn complete(args: &[OsString], config: &Path, report: &mut Report) -> Result
     let schema = Schema::of("server");
     // Problems in the files are for the server to report.
     let settings = overlay::effective(&schema, files.settings(&schema, &mut Report::default()));
-    let own = settings.get("backup-repository").and_then(|setting| setting.texts().pop());
+    let Some(repository) = settings.get("backup-repository") else { return Ok(args.to_vec()) };
     let is_wanted = |own: &String| {
         given.get_one::<Location>("repository").is_none_or(|wanted| own.parse::<Location>().as_ref() == Ok(wanted))
     };
-    let Some(own) = own.filter(is_wanted) else { return Ok(args.to_vec()) };
+    let Some(own) = repository.texts().pop().filter(is_wanted) else { return Ok(args.to_vec()) };
     let s3_flags = S3Args::augment_args(Command::new("s3"));
     let is_s3_flag = |name: &str| s3_flags.get_arguments().any(|flag| flag.get_long() == Some(name));
     let arguments = |setting: &Setting| match setting.name.strip_prefix("backup-") {
@@ -54,7 +54,7 @@ pub fn complete(args: &[OsString], config: &Path, report: &mut Report) -> Result
         None if is_s3_flag(&setting.name) && !is_given(&setting.name) => schema.arguments(setting),
         _ => Vec::new(),
     };
-    report.note(&config.display().to_string(), &format!("using its backup repository {own}"));
+    report.note(repository.origin(), &format!("using the backup repository {own}"));
     let (command, flags) = args.split_at(COMMAND_WORDS);
     Ok(command.iter().cloned().chain(settings.0.iter().flat_map(arguments)).chain(flags.iter().cloned()).collect())
 }
