@@ -219,8 +219,10 @@ impl Audit {
             event["impersonatedUser"] = effective_user.info();
         }
         let is_secret = matches!(*attributes, Attributes::Resource { group, resource, .. } if SECRETS == (GroupResource { group, resource }));
-        let record =
-            Record { backends: backends.clone(), decision, event: Mutex::new(event), is_secret, is_complete: false };
+        let logs_bodies =
+            matches!(*attributes, Attributes::Resource { .. }) && !head.uri.path().starts_with("/minik8s/");
+        let event = Mutex::new(event);
+        let record = Record { backends: backends.clone(), decision, event, is_secret, logs_bodies, is_complete: false };
         record.write(Stage::RequestReceived).await;
         Some(record)
     }
@@ -233,6 +235,8 @@ pub struct Record {
     event: Mutex<Value>,
     /// The request is for Secrets, whose values are never logged.
     is_secret: bool,
+    /// As in Kubernetes, only for resources. The bodies of minik8s' own API hold keys, tokens and passphrases.
+    logs_bodies: bool,
     /// The final event has been written, so `Drop` must not write it.
     is_complete: bool,
 }
@@ -303,7 +307,7 @@ impl Record {
 
     /// Captures the request body if the level requires it.
     pub async fn capture_request(&self, request: &mut Request<Body>) -> Result<(), Status> {
-        if self.decision.level < Level::Request {
+        if !self.logs_bodies || self.decision.level < Level::Request {
             return Ok(());
         }
         let bytes = body::read(std::mem::take(request.body_mut())).await?;
@@ -341,7 +345,7 @@ impl Record {
             });
             return Response::from_parts(head, Body::new(streaming));
         }
-        if self.decision.level == Level::RequestResponse {
+        if self.logs_bodies && self.decision.level == Level::RequestResponse {
             body = match body.collect().await.map(Collected::to_bytes) {
                 Ok(bytes) => {
                     if let Some(object) = self.body_object(header_text(&head.headers, header::CONTENT_TYPE), &bytes) {

@@ -21,10 +21,10 @@ fn leaks(text: &str) -> bool {
     [PASSWORD.to_owned(), BASE64_STANDARD.encode(PASSWORD), PIN.to_string()].iter().any(|value| text.contains(value))
 }
 
-/// Starts a cluster that logs every request for Secrets at `level`.
+/// Starts a cluster that logs every request for Secrets, and to minik8s' own API, at `level`.
 async fn audited(files: &TempDir, level: &str) -> Cluster {
     let (policy, log) = (files.path().join("policy.yaml"), files.path().join("audit.log"));
-    let rules = json!([{"level": level, "resources": [{"resources": ["secrets"]}]}]);
+    let rules = json!([{"level": level, "resources": [{"resources": ["secrets"]}]}, {"level": level, "nonResourceURLs": ["/minik8s/*"]}]);
     fs::write(&policy, json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": rules}).to_string()).unwrap();
     let options = audit::AuditOptions { policy, log, max_bytes: 1 << 20, max_backups: 1, webhook: None };
     Cluster::start_with(|config| config.access.audit = Some(options)).await
@@ -33,6 +33,18 @@ async fn audited(files: &TempDir, level: &str) -> Cluster {
 async fn audit_log(cluster: &Cluster, files: &TempDir) -> String {
     cluster.server.app.audit.close().await;
     fs::read_to_string(files.path().join("audit.log")).unwrap()
+}
+
+#[tokio::test]
+async fn audit_log_has_no_body_of_the_cluster_api() {
+    let files = tempfile::tempdir().unwrap();
+    let cluster = audited(&files, "RequestResponse").await;
+    let request = json!({"ttlSeconds": 3600, "note": PASSWORD});
+    let created = cluster.call("POST", api::cluster_api::paths::TOKENS, request).await;
+    let token = created.body["token"].as_str().expect("a token");
+    let log = audit_log(&cluster, &files).await;
+    assert!(log.contains(api::cluster_api::paths::TOKENS), "{log}");
+    assert!(!log.contains(token) && !leaks(&log), "{log}");
 }
 
 #[tokio::test]
