@@ -1,6 +1,7 @@
 //! The settings that all servers of a cluster share: `docs/design/settings.md`.
 //!
 //! - [`table`]: whether a flag belongs to a machine or to the cluster
+//! - [`requirements`]: which settings need another
 //! - [`values`], [`files`]: a setting's value, and the files that it carries
 //! - [`record`], [`codec`], [`keyring`]: what the store holds, its encoding, and the sealing of passphrases
 //! - [`local`], [`sources`], [`directory`]: a server's copy, what its own flags change, and `tls/settings`
@@ -18,6 +19,7 @@ pub mod offline;
 pub mod plan;
 pub mod proposal;
 pub mod record;
+pub mod requirements;
 pub mod sources;
 pub mod status;
 pub mod table;

@@ -59,6 +59,14 @@ impl Local {
         Intent { own, changes }
     }
 
+    /// Returns the part of the step from `before` to `after` that the server's sources have caused.
+    pub fn changes_by_sources(&self, before: &Settings, after: &Settings, sources: &Sources) -> Changes {
+        let intended = self.intent(before, sources).changes;
+        let mut changes = values::changes_between(&before.values, &after.values);
+        changes.retain(|name, value| intended.get(name) == Some(&*value) && !self.pending.contains_key(name));
+        changes
+    }
+
     /// Returns what the server runs with if the cluster has `settings`.
     pub fn values_with(&self, settings: &Settings, sources: &Sources) -> Values {
         let Intent { own, changes } = self.intent(settings, sources);
@@ -80,4 +88,22 @@ pub struct Export {
     pub settings: Settings,
     /// See [`Local::own`]. To a new server, another one's value is safer than the default.
     pub own: Values,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{record::Stamp, sources::tests::sources, values::tests::parse};
+
+    #[test]
+    fn only_changes_by_flags_are_attributed_to_them() {
+        let stamp = Stamp { generation: 0, version: 1 };
+        let settings = |text: &str| Settings { stamp, values: parse(text), ..Settings::default() };
+        let before = settings("encrypt=a api-vip=a");
+        let local = Local { seen: Some(sources("encrypt=a")), ..Local::default() };
+        let now = sources("snapshot-keep=2");
+        let changes = local.changes_by_sources(&before, &settings("snapshot-keep=2 api-vip=b"), &now);
+        assert_eq!(Vec::from_iter(changes.into_keys()), ["encrypt", "snapshot-keep"]);
+        assert!(local.changes_by_sources(&before, &before, &now).is_empty());
+    }
 }

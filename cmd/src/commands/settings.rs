@@ -87,7 +87,7 @@ async fn get(target: &Target, name: &str) -> Result<()> {
             return Ok(());
         }
         None => {
-            ensure!(table::setting(name).is_some(), "{name} is no setting of the cluster");
+            ensure!(table::setting(name).is_some(), "{}", setting_changes::unknown(name));
             errln!("note: {name} is not set, so its default applies");
             default_texts(name)
         }

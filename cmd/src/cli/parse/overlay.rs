@@ -14,6 +14,7 @@ use cluster_settings::{
     files,
     local::Local,
     plan::Server,
+    requirements,
     sources::{Own, Sources},
     table::{self, Effect, REGISTRIES, SNAPSHOT_PASSPHRASE},
     values,
@@ -82,15 +83,23 @@ pub enum Paths {
 
 /// Returns a server's flags, as its next start would have them.
 pub(super) fn parse(schema: &Schema, settings: Settings) -> Result<flags::Server, clap::Error> {
-    let (given, server, dir) = read_server(schema, settings);
-    let mut flags = given.flags(&server, &server.running, &dir, Paths::Own)?;
+    let (given, local, dir) = read_server(schema, settings);
+    let server = given.server(local);
+    let explain = |error: clap::Error| match requirements::check_start(&server) {
+        Ok(()) => error,
+        Err(reason) => clap::Error::raw(ErrorKind::MissingRequiredArgument, format!("{reason}\n")),
+    };
+    let mut flags = given.flags(&server, &server.running, &dir, Paths::Own).map_err(explain)?;
     flags.cluster.given = Some(given);
     Ok(flags)
 }
 
-/// Like [`parse`], for settings that need not be valid.
+/// Returns the settings that a server runs with, which need not be valid. It may have flags that `settings` lacks, so
+/// those of the cluster are taken from `settings` only until it has first been ready.
 pub(super) fn effective(schema: &Schema, settings: Settings) -> Settings {
-    let (given, server, dir) = read_server(schema, settings);
+    let (given, local, dir) = read_server(schema, settings);
+    let sources = local.seen.clone().unwrap_or_else(|| given.sources(None));
+    let server = Server::new(local, sources);
     given.combine(&server, &server.running, &dir, Paths::Own)
 }
 
@@ -101,14 +110,12 @@ pub fn read_local(data_dir: &Path) -> cluster_settings::Result<Local> {
     Ok(if is_leftover { Local::default() } else { local })
 }
 
-fn read_server(schema: &Schema, settings: Settings) -> (Given, Server, PathBuf) {
+fn read_server(schema: &Schema, settings: Settings) -> (Given, Local, PathBuf) {
     let data_dir = settings.get("data-dir").and_then(|setting| setting.values.last());
     let data_dir = data_dir.map_or_else(|| PathBuf::from(DATA_DIR), |value| PathBuf::from(&value.text));
     // A server reads the copy again, and reports why it cannot.
     let local = read_local(&data_dir).unwrap_or_default();
-    let given = Given::read(schema, settings);
-    let server = given.server(local);
-    (given, server, Directory::of(&data_dir).files())
+    (Given::read(schema, settings), local, Directory::of(&data_dir).files())
 }
 
 impl Given {
@@ -360,6 +367,24 @@ mod tests {
         assert_eq!(policy(config), Some(Directory::of(dir.path()).files().join(name)));
         assert_eq!(policy("audit-policy-file: DIR/other"), Some(dir.path().join("other")));
         assert_eq!(policy(""), None);
+    }
+
+    #[test]
+    fn removed_flag_that_the_cluster_needs_is_explained() {
+        let dir = tempfile::tempdir().unwrap();
+        write_copy(dir.path(), "backup-repository: /r", texts(&[("backup-repository", "/r"), ("backup-keep", "11")]));
+        let text = format!("data-dir: {}", dir.path().display());
+        let error = parse_config("server", Path::new("/dev/null"), &text).unwrap_err().to_string();
+        assert!(error.contains("`minik8s settings unset --offline backup-keep`"), "{error}");
+    }
+
+    #[test]
+    fn other_commands_see_what_the_command_line_of_the_server_gave() {
+        let dir = tempfile::tempdir().unwrap();
+        write_copy(dir.path(), "backup-repository: /r", texts(&[("backup-repository", "/r")]));
+        let config = Settings(vec![Setting::new("data-dir", dir.path(), "--data-dir", Source::CommandLine)]);
+        let settings = effective(&Schema::of("server"), config);
+        assert_eq!(settings.get("backup-repository").unwrap().texts(), ["/r"]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::{
     config_file::ConfigFiles,
     overlay,
     schema::Schema,
-    setting::{Report, Setting},
+    setting::{Report, Setting, Source},
 };
 use crate::cli::{flags::repository::S3Args, help};
 
@@ -39,7 +39,17 @@ pub fn complete(args: &[OsString], config: &Path, report: &mut Report) -> Result
     }
     let schema = Schema::of("server");
     // Problems in the files are for the server to report.
-    let settings = overlay::effective(&schema, files.settings(&schema, &mut Report::default()));
+    let configured = files.settings(&schema, &mut Report::default());
+    // Not every action has this flag.
+    let data_dir = given.try_get_raw("data_dir").ok().flatten().and_then(|mut values| values.next());
+    let chosen = data_dir.filter(|_| is_given("data-dir")).map(|data_dir| {
+        let mut settings = configured.clone();
+        settings.merge(Setting::new("data-dir", data_dir, "--data-dir", Source::CommandLine));
+        overlay::effective(&schema, settings)
+    });
+    let settings = chosen
+        .filter(|settings| settings.get("backup-repository").is_some())
+        .unwrap_or_else(|| overlay::effective(&schema, configured));
     let Some(repository) = settings.get("backup-repository") else { return Ok(args.to_vec()) };
     let is_wanted = |own: &String| {
         given.get_one::<Location>("repository").is_none_or(|wanted| own.parse::<Location>().as_ref() == Ok(wanted))

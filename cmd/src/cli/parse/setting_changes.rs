@@ -107,6 +107,18 @@ pub fn normalize(name: &str, value: Value) -> Result<Option<Value>, String> {
     }
 }
 
+/// Explains that the cluster has no such setting.
+pub fn unknown(name: &str) -> String {
+    let schema = Schema::of("server");
+    if table::kind(name) == Some(Kind::Machine) {
+        format!("{name} belongs to a machine, and is no setting of the cluster")
+    } else if schema.takes_value(name).is_some() {
+        format!("{name} is a name of k3s: `minik8s settings` lists the settings by minik8s' own names")
+    } else {
+        schema.unknown(name)
+    }
+}
+
 fn to_texts(schema: &Schema, mut given: Settings, mut report: Report) -> Result<Texts, clap::Error> {
     for setting in given.0.iter().filter(|it| it.values.is_empty() && schema.own_flag(&it.name).is_none()) {
         report.problem(&setting.name, "this is a name of k3s: remove the setting by minik8s' own name");
@@ -118,7 +130,9 @@ fn to_texts(schema: &Schema, mut given: Settings, mut report: Report) -> Result<
     schema.validate(&settings, &mut report);
     for setting in settings.0.iter().filter(|setting| table::kind(&setting.name) == Some(Kind::Machine)) {
         let name = &setting.name;
-        report.problem(setting.origin(), format!("{name} belongs to a machine: run `minik8s install --{name}` there"));
+        let subject = if setting.origin().ends_with(name.as_str()) { "it" } else { name.as_str() };
+        let message = format!("{subject} belongs to a machine: run `minik8s install --{name}` there");
+        report.problem(setting.origin(), message);
     }
     report.check("settings")?;
     super::print_notes(&report);
@@ -163,7 +177,7 @@ mod tests {
         }
         for (pair, part) in [
             ("node=false", "`minik8s install --node`"),
-            ("max-pods=5", "belongs to a machine"),
+            ("max-pods=5", "max-pods: it belongs to a machine"),
             ("snapshot-keep=hunter2", "invalid value"),
             ("private-registry=null", "own name"),
             ("hunter2", "expected NAME=VALUE"),
@@ -171,6 +185,12 @@ mod tests {
             let error = describe(from_pairs(&[pair.to_owned()]));
             assert!(error.contains(part) && !error.contains("hunter2"), "{pair}: {error}");
         }
+    }
+
+    #[test]
+    fn unknown_setting_gets_a_hint() {
+        assert!(unknown("snapshot-kep").contains("did you mean --snapshot-keep?"));
+        assert!(unknown("max-pods").contains("belongs to a machine"));
     }
 
     #[test]

@@ -35,7 +35,7 @@ use cluster_settings::{
     keyring::Keyring,
     local::Local,
     plan::{self, Server, Step, Target, Update},
-    record::{Stamp, Turn},
+    record::{Settings, Stamp, Turn},
     values,
 };
 use reporting::one_line;
@@ -218,6 +218,7 @@ impl Keeper<'_> {
         self.log_once("failed to update the cluster's settings", written.as_ref().err().map(one_line));
         match written {
             Ok(true) => {
+                self.log_own_changes(&observed.record.settings, &update.record.settings);
                 self.server.local = update.local;
                 self.save();
             }
@@ -226,6 +227,13 @@ impl Keeper<'_> {
             Err(_) => self.progress.1 = Instant::now(),
         }
         written.is_ok()
+    }
+
+    fn log_own_changes(&self, before: &Settings, after: &Settings) {
+        for (name, value) in self.server.local.changes_by_sources(before, after, &self.server.sources) {
+            let verb = if value.is_some() { "changed" } else { "removed" };
+            tracing::warn!("a change of this server's flags or files has {verb} {name} for the whole cluster");
+        }
     }
 
     async fn reload(&mut self, store: &SettingsStore, values: &Values) -> Result<(), String> {

@@ -8,7 +8,7 @@ use cluster_settings::{
     Values, codec, files, keyring,
     plan::{Server, Trial},
     proposal::{self, Proposal, Refusal},
-    table,
+    requirements, table,
 };
 use kinds::status::{Reason, Status};
 use store::{Quota, QuotaUsage};
@@ -83,6 +83,7 @@ impl Keeper<'_> {
         observed: &Observation,
         proposal: &Proposal,
     ) -> Result<(), String> {
+        requirements::check_change(&self.server.running, &proposal.values)?;
         let trial = Some(Trial { id: 0, changes: proposal.changes.clone(), verdict: None });
         let setup = self.validate(&Server { trial, ..self.server.clone() }, &proposal.values).await?;
         let usage = QuotaUsage { size: store.raw().quota_usage().size, quota: Quota::new(setup.config.quota_bytes) };

@@ -9,7 +9,7 @@ use cluster_settings::{
     files,
     local::{Export, Local},
     plan::Server,
-    sources, table, values,
+    requirements, sources, table, values,
 };
 use reporting::one_line;
 
@@ -23,6 +23,7 @@ impl<'a> Keeper<'a> {
         let local = overlay::read_local(&machine.data_dir)?;
         let keyring = directory.read_keyring()?;
         let server = given.server(local.clone());
+        requirements::check_start(&server).map_err(anyhow::Error::msg)?;
         let (handler, requests) = Handler::new(&server, keyring.clone());
         Ok(Keeper {
             machine,
