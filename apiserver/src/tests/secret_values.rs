@@ -24,7 +24,10 @@ fn leaks(text: &str) -> bool {
 /// Starts a cluster that logs every request for Secrets, and to minik8s' own API, at `level`.
 async fn audited(files: &TempDir, level: &str) -> Cluster {
     let (policy, log) = (files.path().join("policy.yaml"), files.path().join("audit.log"));
-    let rules = json!([{"level": level, "resources": [{"resources": ["secrets"]}]}, {"level": level, "nonResourceURLs": ["/minik8s/*"]}]);
+    let rules = json!([
+        {"level": level, "resources": [{"resources": ["secrets"]}]},
+        {"level": level, "nonResourceURLs": ["/minik8s/*"]},
+    ]);
     fs::write(&policy, json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": rules}).to_string()).unwrap();
     let options = audit::AuditOptions { policy, log, max_bytes: 1 << 20, max_backups: 1, webhook: None };
     Cluster::start_with(|config| config.access.audit = Some(options)).await
