@@ -119,7 +119,7 @@ IS_EDITED = $(or $(wildcard $(dir $(DEBUG_BUILD))incremental/*),$(shell git stat
 build: export CARGO_INCREMENTAL ?= $(if $(IS_EDITED),1,0)
 build: build-setup
 	@test -e $(DEBUG_BUILD) || \
-		echo "The first build takes up to $$((24 / $$(nproc) + 2)) minutes on this machine's $$(nproc) CPUs."
+		echo "The first build takes up to $$((18 / $$(nproc) + 2)) minutes on this machine's $$(nproc) CPUs."
 	cargo build --locked --no-default-features --package minik8s --package workspace-hack
 
 test-build: build-setup
