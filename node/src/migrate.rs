@@ -66,7 +66,7 @@ pub fn run(config: &Config, capacity: &Capacity) -> Result<Outcome, Error> {
     {
         tracing::warn!(%error, "failed to rename the node's cgroup");
     }
-    let kept_reservations = convert_reservations(config, capacity, || memory_demand(config))?;
+    let kept_reservations = convert_reservations(config, capacity, || memory_demand(config, || memory_usage(config)))?;
     Ok(Outcome { kept_reservations })
 }
 
@@ -169,8 +169,8 @@ fn allocatable_memory(settings: &eviction::Config, capacity: &Capacity) -> i64 {
 }
 
 /// Returns the bytes that the node's pods request or use, whichever is more. `None` if their usage is unknown, as after
-/// a reboot, when they have yet to resume.
-fn memory_demand(config: &Config) -> Option<i64> {
+/// a reboot, when they have yet to resume. `usage` is as [`memory_usage`].
+fn memory_demand(config: &Config, usage: impl FnOnce() -> Option<i64>) -> Option<i64> {
     let paths = Paths::new(&config.data_dir);
     let mut pods: Vec<Pod> = Vec::new();
     for (_, pod) in checkpoint::load_all(&paths.pods()).ok()? {
@@ -189,10 +189,15 @@ fn memory_demand(config: &Config) -> Option<i64> {
     if pods.iter().filter(has_run).any(|pod| live_shim(&sandboxes.join(object::uid(pod))).is_none()) {
         return None;
     }
-    let cgroup = node_id::load(&paths.agent_dir())?.cgroup;
-    let usage = CgroupTree::new(Cgroups::detect().ok()?, config.cgroups, &cgroup, &config.node_name, None).usage()?;
     let requested = pods.iter().map(|pod| Resources::of_full_pod(pod).memory).fold(0, i64::saturating_add);
-    Some(requested.max(i64::try_from(usage.unreclaimable_bytes()).ok()?))
+    Some(requested.max(usage()?))
+}
+
+/// Returns the bytes in the cgroup of all pods that the kernel cannot reclaim.
+fn memory_usage(config: &Config) -> Option<i64> {
+    let cgroup = node_id::load(&Paths::new(&config.data_dir).agent_dir())?.cgroup;
+    let usage = CgroupTree::new(Cgroups::detect().ok()?, config.cgroups, &cgroup, &config.node_name, None).usage()?;
+    i64::try_from(usage.unreclaimable_bytes()).ok()
 }
 
 #[cfg(test)]

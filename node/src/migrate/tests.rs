@@ -1,5 +1,10 @@
 mod recorded;
 
+use std::{
+    io::Read,
+    process::{Child, Command, Stdio},
+};
+
 use serde_json::json;
 
 use super::*;
@@ -76,7 +81,42 @@ fn demand_is_unknown_while_a_pod_has_yet_to_resume() {
         let pod = json!({"metadata": {"uid": "u"}, "status": {"phase": phase}});
         let pod: Pod = serde_json::from_value(pod).expect("a pod");
         checkpoint::save(&Paths::new(tmp.path()).pods().join("u"), &pod).expect("saved");
-        assert_eq!(memory_demand(&config), expected, "{phase}");
+        assert_eq!(memory_demand(&config, || Some(1)), expected, "{phase}");
+    }
+}
+
+/// Writes the checkpoint of a running pod, and returns a process that passes for its shim until it is waited for.
+fn run_pod(config: &Config, uid: &str, request: &str) -> Child {
+    let container = json!({"name": "c", "resources": {"requests": {"memory": request}}});
+    let pod = json!({"metadata": {"uid": uid}, "spec": {"containers": [container]}, "status": {"phase": "Running"}});
+    let pod: Pod = serde_json::from_value(pod).expect("a pod");
+    checkpoint::save(&Paths::new(&config.data_dir).pods().join(uid), &pod).expect("saved");
+
+    let sandbox = fs::canonicalize(&config.run_dir).expect("a directory").join("pods").join(uid);
+    fs::create_dir_all(&sandbox).expect("created");
+    let mut command = Command::new("sh");
+    command.args(["-c", "echo; read line", "sh", "--dir"]).arg(&sandbox);
+    let mut shim = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a shell");
+    // Its command line is complete once it has printed.
+    shim.stdout.take().expect("a pipe").read_exact(&mut [0]).expect("a line");
+    fs::write(sandbox.join("shim.pid"), shim.id().to_string()).expect("written");
+    shim
+}
+
+#[test]
+fn node_with_running_pods_is_converted_only_if_their_requests_and_usage_fit() {
+    // In MiB. The defaults leave 780 in place of 860, and the pods may need 624.
+    for (request, usage, allocatable) in
+        [("300Mi", Some(600), 780), ("320Mi", Some(10), 860), ("10Mi", Some(630), 860), ("10Mi", None, 860)]
+    {
+        let tmp = tempfile::tempdir().expect("a directory");
+        let config = joined_node(tmp.path());
+        let shims = ["a", "b"].map(|uid| run_pod(&config, uid, request));
+        let demand = memory_demand(&config, || usage.map(|mib: i64| mib << 20));
+        for mut shim in shims {
+            shim.wait().expect("it ends with its input");
+        }
+        assert_eq!(start_node(&config, 960, demand.map(|bytes| bytes >> 20)), allocatable, "{request} {usage:?}");
     }
 }
 
