@@ -110,9 +110,13 @@ pub fn read_local(data_dir: &Path) -> cluster_settings::Result<Local> {
     Ok(if is_leftover { Local::default() } else { local })
 }
 
+fn data_dir(settings: &Settings) -> PathBuf {
+    let value = settings.get("data-dir").and_then(|setting| setting.values.last());
+    value.map_or_else(|| PathBuf::from(DATA_DIR), |value| PathBuf::from(&value.text))
+}
+
 fn read_server(schema: &Schema, settings: Settings) -> (Given, Local, PathBuf) {
-    let data_dir = settings.get("data-dir").and_then(|setting| setting.values.last());
-    let data_dir = data_dir.map_or_else(|| PathBuf::from(DATA_DIR), |value| PathBuf::from(&value.text));
+    let data_dir = data_dir(&settings);
     // A server reads the copy again, and reports why it cannot.
     let local = read_local(&data_dir).unwrap_or_default();
     (Given::read(schema, settings), local, Directory::of(&data_dir).files())
@@ -165,6 +169,14 @@ impl Given {
         } else {
             self.readings.entry(REGISTRIES.to_owned()).or_insert_with(|| Reading::of_file(REGISTRIES, file));
         }
+    }
+
+    pub fn data_dir(&self) -> PathBuf {
+        data_dir(&self.settings)
+    }
+
+    pub fn is_node(&self) -> bool {
+        self.settings.get("node").and_then(|setting| setting.values.last()).is_some_and(|value| value.text == "true")
     }
 
     /// Returns the state in which a server with this copy starts.

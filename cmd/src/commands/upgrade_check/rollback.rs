@@ -13,6 +13,7 @@ use cluster_settings::{
     Values,
     directory::Directory,
     files,
+    plan::Server,
     table::{self, REGISTRIES},
     values::{self, Changes},
 };
@@ -40,9 +41,23 @@ const MAX_DROP_INS_PER_VERSION: usize = 1000;
 
 /// Whether the flags are valid is for the other release to say.
 pub fn check(args: &[OsString]) -> Result<()> {
-    let Ok(Command::Server(flags)) = parse::parse_quietly(args) else { return Ok(()) };
-    check_join(&flags)?;
-    check_settings(&flags, &rollback_drop_in::given_to_old_release(args))
+    match parse::parse_quietly(args) {
+        Ok(Command::Server(flags)) => {
+            check_join(&flags)?;
+            let Some(given) = &flags.cluster.given else { return Ok(()) };
+            let server = given.server(overlay::read_local(&flags.data.data_dir)?);
+            check_settings(&server, &flags.data.data_dir, flags.is_node, &rollback_drop_in::given_to_old_release(args))
+        }
+        // 0.3.0 may accept these flags, so they are compared with the settings that the server last ran with.
+        Err(_) if args.get(1).is_some_and(|subcommand| subcommand == "server") => {
+            let given = rollback_drop_in::given_to_old_release(args);
+            let data_dir = given.data_dir();
+            let local = overlay::read_local(&data_dir)?;
+            let Some(sources) = local.seen.clone() else { return Ok(()) };
+            check_settings(&Server::new(local, sources), &data_dir, given.is_node(), &given)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// 0.3.0 takes `--join` only with a token for servers. Its own check passes the agents' secret, and its start fails.
@@ -61,21 +76,19 @@ fn check_join(flags: &flags::Server) -> Result<()> {
 }
 
 /// Fails if what 0.3.0 would read differs from the settings that the server has. Writes the drop-in that completes it.
-fn check_settings(flags: &flags::Server, of_old_release: &Given) -> Result<()> {
-    let Some(given) = &flags.cluster.given else { return Ok(()) };
-    let server = given.server(overlay::read_local(&flags.data.data_dir)?);
+fn check_settings(server: &Server, data_dir: &Path, is_node: bool, of_old_release: &Given) -> Result<()> {
     let sources = of_old_release.sources(server.local.seen.as_ref());
     let own = sources.into_iter().filter_map(|(name, own)| Some((name, own.value?)));
     let mut missing = values::changes_between(&Values::from_iter(own), &server.running);
     // In 0.3.0 a certificate has only its server's names, and only a node has registries.
-    missing.retain(|name, _| !values::is_set(name) && (flags.is_node || name != REGISTRIES));
+    missing.retain(|name, _| !values::is_set(name) && (is_node || name != REGISTRIES));
     if missing.is_empty() {
         return Ok(());
     }
-    let directory = Directory::of(&flags.data.data_dir);
+    let directory = Directory::of(data_dir);
     let files_dir = directory.path().join("rollback");
     files::write(&files_dir, &server.running)?;
-    let text = to_config(&missing, &files_dir.to_string_lossy(), flags.is_node);
+    let text = to_config(&missing, &files_dir.to_string_lossy(), is_node);
     let drop_in = write_drop_in(directory.path(), server.local.settings.stamp.version, &text)?;
     bail!(
         "minik8s {VERSION} reads only a server's own flags, and this server's differ from the cluster's in {}: copy {} \
@@ -171,6 +184,22 @@ mod tests {
 
         fs::write(&drop_in, fs::read_to_string(&drop_in).unwrap() + "snapshot-interval: 7h\n").unwrap();
         assert!(sources().is_some_and(|sources| sources.contains_key("snapshot-interval")), "an edit is ignored");
+    }
+
+    #[test]
+    fn flags_that_only_the_old_release_accepts_do_not_skip_the_comparison() {
+        let dir = tempfile::tempdir().unwrap();
+        let args = configure(dir.path(), "backup-repository: /r");
+        let seen = Some(rollback_drop_in::given_to_old_release(&args).sources(None));
+        let texts = [("backup-repository", "/r"), ("backup-keep", "11"), ("disable-dns", "true")];
+        let values = Values::from(texts.map(|(name, text)| (name.to_owned(), values::of_texts([text]))));
+        let settings = Settings { stamp: Stamp { generation: 0, version: 7 }, values, ..Settings::default() };
+        Directory::of(dir.path()).write(&Local { settings, seen, ..Local::default() }).unwrap();
+
+        let args = configure(dir.path(), "");
+        assert!(parse::parse_quietly(&args).is_err(), "the cluster's backup-keep needs the removed flag");
+        let refusal = check(&args).unwrap_err().to_string();
+        assert!(refusal.contains("disable-dns: copy"), "{refusal}");
     }
 
     #[test]
