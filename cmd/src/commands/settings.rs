@@ -131,15 +131,24 @@ async fn carry_out(target: &Target, request: &ChangeRequest, kept: &[String], ch
     if !kept.is_empty() {
         outln!("kept, because the file does not name them: {}", kept.join(", "));
     }
+    let is_changed = has_changed(target, request, &differences);
     match target {
-        _ if differences.is_empty() => outln!("unchanged"),
+        _ if !is_changed => outln!("unchanged"),
         Target::Cluster(_) => outln!("applied on all servers that run; the others take it before they serve"),
         Target::LocalCopy(_) => {
             outln!("saved: start the server, which checks the change and gives it to the cluster");
             outln!("repeat this on each server that does not start: it exits before it can get the change");
         }
     }
-    change.finish(!differences.is_empty(), json!({"differences": differences, "kept": kept}))
+    change.finish(is_changed, json!({"differences": differences, "kept": kept}))
+}
+
+/// A stopped server also saves a value that its copy has already. That replaces a newer one of the cluster.
+fn has_changed(target: &Target, request: &ChangeRequest, differences: &[Difference]) -> bool {
+    match target {
+        Target::Cluster(_) => !differences.is_empty(),
+        Target::LocalCopy(_) => !request.settings.is_empty(),
+    }
 }
 
 async fn diff(location: &SettingsLocation, file: &Path, format: Output) -> Result<ExitCode> {
@@ -176,4 +185,18 @@ async fn compare_files(target: &Target, request: &ChangeRequest, difference: &Di
     let old = target.value(name).await?;
     let [old, new] = [&old, new].map(|value| files::main_content(name, value).unwrap_or_default());
     Ok(print::file_diff(&String::from_utf8_lossy(&old), &String::from_utf8_lossy(&new)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offline_change_counts_although_the_copy_has_its_value() {
+        let target = Target::LocalCopy("data".into());
+        let mut request = ChangeRequest::default();
+        assert!(!has_changed(&target, &request, &[]));
+        request.settings.insert("audit-policy-file".to_owned(), None);
+        assert!(has_changed(&target, &request, &[]));
+    }
 }
