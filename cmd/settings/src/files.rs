@@ -124,6 +124,27 @@ pub fn is_written(dir: &Path, name: &str, value: &Value) -> bool {
         && files.iter().all(|(key, content)| has_content(&dir.join(key), content))
 }
 
+/// Stands in an error for the file of a setting, whose path only a client may know.
+pub fn label(name: &str) -> String {
+    format!("(the file of {name})")
+}
+
+/// Replaces the paths in `dir` that an error names with the user's own, or else with their [`label`].
+pub fn name_originals(error: &str, dir: &Path, own_path: impl Fn(&str) -> Option<String>) -> String {
+    let prefix = format!("{}/", dir.display());
+    let mut parts = error.split(prefix.as_str());
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let end = part.find(|c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '.').unwrap_or(part.len());
+        let key = part[..end].trim_end_matches('.');
+        let name = key.split('.').next().unwrap_or(key);
+        let path = own_path(name).unwrap_or_else(|| label(name));
+        text += &if key == name { path } else { format!("(a file that {path} names)") };
+        text += &part[key.len()..];
+    }
+    text
+}
+
 pub(crate) fn create_dir(dir: &Path) -> Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(Error::file("create", dir))
 }
@@ -322,6 +343,18 @@ mod tests {
     fn passphrase_is_its_first_line() {
         for content in ["correct horse", " correct horse\r\nmore", "\u{feff}correct horse\n"] {
             assert_eq!(normalize_passphrase(content.into()), b"correct horse\n");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_files_of_the_user() {
+        let own_path = |name: &str| (name == "registries").then(|| "/etc/r.yaml".to_owned());
+        for (error, expected) in [
+            ("--registries /d/registries: empty", "--registries /etc/r.yaml: empty"),
+            ("cannot read /d/registries.missing.", "cannot read (a file that /etc/r.yaml names)."),
+            ("/d/s3-ca-file: empty", "(the file of s3-ca-file): empty"),
+        ] {
+            assert_eq!(name_originals(error, Path::new("/d"), own_path), expected);
         }
     }
 }

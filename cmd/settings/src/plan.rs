@@ -41,7 +41,10 @@ pub struct Server {
     pub trial: Option<Trial>,
     /// Why it could not run with the settings of a stamp.
     pub failures: BTreeMap<Stamp, String>,
+    /// Why it does without some settings. Each names its flag, by which `install` finds it.
     pub problems: Vec<String>,
+    /// By setting, why an edit of the file that its own flag names is not used.
+    pub invalid_edits: BTreeMap<String, String>,
 }
 
 /// An administrator's change, which only this server has.
@@ -189,7 +192,11 @@ fn publish(next: &mut Record, record: &Record, server: &Server, cluster: &Cluste
     next.turn.take_if(|turn| turn.member == cluster.member);
 
     let overridden = sources::overridden(&server.sources, &server.running);
-    let report = Report { stamp: next.settings.stamp, own: own.clone(), overridden, problems: server.problems.clone() };
+    let mut problems = server.problems.clone();
+    for (name, reason) in &server.invalid_edits {
+        problems.push(format!("it does not use its edited file of --{name} until that is repaired: {reason}"));
+    }
+    let report = Report { stamp: next.settings.stamp, own: own.clone(), overridden, problems };
     next.reports.insert(cluster.member, report.clone());
     next.adopt(cluster.members.keys().copied(), &author);
     if next.settings.effective(&own) == server.running {

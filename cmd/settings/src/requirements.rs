@@ -15,15 +15,19 @@ const REQUIREMENTS: [(&str, &str); 7] = [
     ("audit-webhook-", "audit-policy-file"),
 ];
 
-/// Fails if a server's flags or offline changes remove a setting that another one needs.
-pub fn check_start(server: &Server) -> Result<(), String> {
+/// Begins the command that [`check_change`] suggests. A client adds the flags that select its cluster.
+pub const UNSET_COMMAND: &str = "minik8s settings unset";
+
+/// Fails if a server's flags or offline changes remove a setting that another one needs. `data_dir_flag` is appended to
+/// the command that it suggests.
+pub fn check_start(server: &Server, data_dir_flag: &str) -> Result<(), String> {
     let Some((removed, dependents)) = unmet(&server.local.settings.effective(&server.local.own), &server.running)
     else {
         return Ok(());
     };
     Err(format!(
         "this start would remove {} from the cluster, which is needed by its settings {}: give the removed flags \
-         again, or run `minik8s settings unset --offline {}`",
+         again, or run `{UNSET_COMMAND} --offline {}{data_dir_flag}`",
         removed.join(", "),
         dependents.join(", "),
         dependents.join(" ")
@@ -38,7 +42,7 @@ pub fn check_change(before: &Values, after: &Values) -> Result<(), String> {
     names.extend(before.keys().filter(|name| !after.contains_key(*name)).map(String::as_str));
     Err(format!(
         "cannot remove {removed_list}, which is needed by the cluster's settings {dependent_list}: remove them \
-         together with `minik8s settings unset {}`",
+         together with `{UNSET_COMMAND} {}`",
         Vec::from_iter(names).join(" ")
     ))
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::cluster_api::cluster_settings::ShownValue;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -88,6 +89,16 @@ pub fn conflicts(settings: &Settings, sources: &Sources) -> Vec<String> {
     names.filter(|name| is_taken(name) && !values::is_set(name)).collect()
 }
 
+/// Names the flag of one of the [`conflicts`], with both values unless they are files or credentials.
+pub fn describe_conflict(name: &str, settings: &Settings, sources: &Sources) -> String {
+    if table::is_credential(name) || table::format(name).is_some() {
+        return format!("--{name}");
+    }
+    let describe = |value: Option<&Value>| ShownValue::describe(value.map(|value| values::show(name, value)).as_ref());
+    let own = describe(sources.get(name).and_then(|own| own.value.as_ref()));
+    format!("--{name} ({own} here, {} in the cluster)", describe(settings.values.get(name)))
+}
+
 /// Returns the settings for which a server names a value that it does not run with.
 pub fn overridden(sources: &Sources, running: &Values) -> Vec<String> {
     let is_used = |name: &str, own: Option<&Value>| match values::is_set(name) {
@@ -155,5 +166,13 @@ pub(crate) mod tests {
         {
             assert_eq!(!conflicts(&settings, &sources(own)).is_empty(), is_refused, "{own}");
         }
+    }
+
+    #[test]
+    fn conflict_shows_both_values_but_no_file_or_credential() {
+        let settings = settings(&["encrypt=a etcd-s3-secret-key=a audit-policy-file=a"]);
+        let own = sources("encrypt=b etcd-s3-secret-key=b audit-policy-file=b");
+        let shown = Vec::from_iter(conflicts(&settings, &own).iter().map(|it| describe_conflict(it, &settings, &own)));
+        assert_eq!(shown, ["--audit-policy-file", "--encrypt (b here, a in the cluster)", "--etcd-s3-secret-key"]);
     }
 }

@@ -72,7 +72,7 @@ pub fn explicit_settings(
     let mut given = command_line::read(&schema, args, &std::env::vars_os().collect(), &mut report);
     k3s::note_switches_turned_off(&schema, &given, &mut report);
     // Problems in the files are for `parse_config` to report.
-    let stored = ConfigFiles::load(path, input::read(path)).settings(&schema, &mut Report::default());
+    let stored = ConfigFiles::load(path, input::read(path)).settings_under(&given, &schema, &mut Report::default());
     let mut stored = k3s::translate(&schema, stored, &mut Report::default());
     stored.0.retain(|setting| k3s::AMENDED_FLAGS.contains(&setting.name.as_str()));
     let unchanged: Vec<_> = stored.0.iter().map(|setting| (setting.name.clone(), setting.texts())).collect();
@@ -100,7 +100,8 @@ pub fn overriding_drop_in(path: &Path, key: &str) -> Option<PathBuf> {
     let schema = ["server", "agent"].into_iter().map(Schema::of).find(|schema| schema.own_flag(key).is_some())?;
     // `true` is a well-formed value of every key. Problems in the drop-ins are for `parse_config` to report.
     let mut report = Report::default();
-    let given = ConfigFiles::load(path, Ok(format!("{key}: true"))).settings(&schema, &mut report);
+    let stored = ConfigFiles::load(path, input::read(path)).settings(&schema, &mut report);
+    let given = ConfigFiles::load(path, Ok(format!("{key}: true"))).settings_under(&stored, &schema, &mut report);
     let mut settings = k3s::translate(&schema, given, &mut report);
     let alternatives = k3s::SECRET_FLAGS.into_iter().filter(|pair| pair.contains(&key)).flatten();
     let setting = [key].into_iter().chain(alternatives).find_map(|name| settings.remove(name))?;
@@ -145,7 +146,7 @@ pub(super) fn parse_from(
     let schema = Schema::of(subcommand);
     let mut given = command_line::read(&schema, flags, environment, report);
     if let Some(files) = config_files(&given, default_config, report) {
-        files.settings(&schema, report).0.into_iter().for_each(|setting| given.merge(setting));
+        files.settings_under(&given, &schema, report).0.into_iter().for_each(|setting| given.merge(setting));
     }
     parse_settings(&schema, given, report)
 }

@@ -28,7 +28,10 @@ use machine::{
     paths::DEFAULT_CONFIG,
 };
 use node::preflight::Necessity;
-use operations::{check, settings::settle::Settled};
+use operations::{
+    check,
+    settings::settle::{Settled, Unenforced},
+};
 use serde_json::{Value, json};
 
 use self::{cluster_settings::Overridden, plan::Plan, readiness::Outcome};
@@ -53,7 +56,7 @@ pub async fn run(flags: flags::Install) -> Result<()> {
     }
     if flags.dry_run {
         print_plan(&plan);
-        return change.finish(plan.changes_service() || sudo_link::is_needed(), to_json(&plan, &[]));
+        return change.finish(plan.changes_service() || sudo_link::is_needed(), to_json(&plan, &[], &[]));
     }
     if plan.runs_node {
         check_machine(&plan.record.data_dir).await?;
@@ -67,12 +70,14 @@ pub async fn run(flags: flags::Install) -> Result<()> {
     }
     let state = if plan.needs_start() { restart(&plan, timeout).await? } else { keep(&plan, timeout).await? };
     let mut overridden = Vec::new();
+    let mut unenforced = Vec::new();
     if let State::Ready(settings) = state {
         overridden.extend(settings.iter().flat_map(cluster_settings::overridden));
-        finish(&mut plan)?;
+        unenforced.extend(settings.iter().flat_map(|settled| settled.unenforced(&plan.given_names)));
+        finish(&mut plan, &unenforced)?;
     }
-    change.finish(plan.changes_service() || terminal().has_changes(), to_json(&plan, &overridden))?;
-    report_overridden(&plan, &overridden)
+    change.finish(plan.changes_service() || terminal().has_changes(), to_json(&plan, &overridden, &unenforced))?;
+    report_unused(&plan, &overridden, &unenforced)
 }
 
 enum State {
@@ -82,24 +87,33 @@ enum State {
     Ready(Option<Settled>),
 }
 
-fn to_json(plan: &Plan, overridden: &[Overridden]) -> Value {
+fn to_json(plan: &Plan, overridden: &[Overridden], unenforced: &[Unenforced]) -> Value {
     let reason = match &plan.running {
         Running::Stopped => Some("it is not running"),
         Running::Outdated(reason) => Some(reason.as_str()),
         Running::Current { .. } => None,
     };
-    json!({"role": plan.record.role, "restarted": plan.needs_start(), "reason": reason, "overridden": overridden})
+    json!({
+        "role": plan.record.role, "restarted": plan.needs_start(), "reason": reason, "overridden": overridden,
+        "unenforced": unenforced,
+    })
 }
 
-/// Fails for a setting that this command was given, since the cluster does not use that.
-fn report_overridden(plan: &Plan, overridden: &[Overridden]) -> Result<()> {
-    let mut ignored = Vec::new();
+/// Fails if this server does not use a setting that the command was given. Another server is only named: a failure
+/// would stop a rolling upgrade, or a script that runs this on every server, before it gets to that one.
+fn report_unused(plan: &Plan, overridden: &[Overridden], unenforced: &[Unenforced]) -> Result<()> {
     for Overridden { name, command } in overridden {
         errln!(
             "warning: {name} of this machine is not used, because the cluster has been given another value. Remove it \
              from {DEFAULT_CONFIG}, or give it to the cluster:  {command}"
         );
-        if plan.given_names.contains(name) {
+    }
+    for Unenforced { server, reason, .. } in unenforced {
+        errln!("warning: the server {server} does not enforce all settings: {reason}");
+    }
+    let mut ignored = Vec::new();
+    for name in &plan.given_names {
+        if overridden.iter().any(|it| it.name == *name) || unenforced.iter().any(|it| it.is_own_failure_of(name)) {
             ignored.push(format!("--{name}"));
         }
     }
@@ -263,12 +277,13 @@ fn roll_back(plan: &Plan) -> Result<&'static str> {
 }
 
 /// Gives the user a kubeconfig, and prints the next steps.
-fn finish(plan: &mut Plan) -> Result<()> {
+fn finish(plan: &mut Plan, unenforced: &[Unenforced]) -> Result<()> {
     if plan.previous.as_ref().is_some_and(|previous| !previous.is_packaged) && plan.record.is_packaged {
         // It would hide the package's binary on the PATH.
         files::remove(record::LOCAL_BINARY)?;
     }
-    outln!("the {} is ready", plan.record.role.command());
+    let caveat = if unenforced.is_empty() { "" } else { ", but not all servers enforce all settings" };
+    outln!("the {} is ready{caveat}", plan.record.role.command());
     if plan.record.role == Role::Agent {
         return Ok(());
     }

@@ -1,6 +1,7 @@
 //! `minik8s settings`: shows, compares and changes the settings that all servers share.
 
 mod print;
+mod refusal;
 mod request;
 
 use std::{path::Path, process::ExitCode};
@@ -114,7 +115,7 @@ async fn set(location: &SettingsLocation, pairs: &[String], change: Change) -> R
     let texts = setting_changes::from_pairs(pairs).unwrap_or_else(|error| error.exit());
     let target = open(location, Effect::Change)?;
     let request = request::of_texts(&texts, &target.status().await?)?;
-    carry_out(&target, &request, &[], change).await
+    carry_out(&target, &request, &[], change).await.map_err(|error| refusal::complete(error, &texts, &location.server))
 }
 
 async fn apply(location: &SettingsLocation, file: &Path, change: Change) -> Result<()> {
@@ -122,7 +123,8 @@ async fn apply(location: &SettingsLocation, file: &Path, change: Change) -> Resu
     let target = open(location, Effect::Change)?;
     let status = target.status().await?;
     let request = request::of_texts(&texts, &status)?;
-    carry_out(&target, &request, &request::unnamed(&texts, &status), change).await
+    let result = carry_out(&target, &request, &request::unnamed(&texts, &status), change).await;
+    result.map_err(|error| refusal::complete(error, &texts, &location.server))
 }
 
 /// `kept` has the settings that a file does not name.
@@ -157,7 +159,8 @@ async fn diff(location: &SettingsLocation, file: &Path, format: Output) -> Resul
     // First, so that no file goes to a cluster that keeps no settings.
     let status = target.status().await?;
     let request = request::of_texts(&texts, &status)?;
-    let differences = target.compare(&request).await?;
+    let compared = target.compare(&request).await;
+    let differences = compared.map_err(|error| refusal::complete(error.into(), &texts, &location.server))?;
     let kept = request::unnamed(&texts, &status);
     if format == Output::Json {
         output::json(&json!({"differences": differences, "kept": kept}))?;

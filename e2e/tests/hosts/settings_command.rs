@@ -5,13 +5,14 @@ use std::{fs, path::Path};
 use anyhow::{Result, ensure};
 use e2e::{
     api::{items, text},
-    control_plane::{ControlPlane, Server},
+    control_plane::{ControlPlane, DEADLINE, Server},
     host::binary,
     restrictions::{
         self,
         Restriction::{self, Admission, Authentication, Authorization, Encryption},
         check_enforced, check_not_enforced, set_command,
     },
+    wait,
 };
 use serde_json::Value;
 
@@ -25,7 +26,7 @@ fn change_reaches_every_server_and_an_invalid_one_none() -> Result<()> {
 
         fs::write(dir.join("invalid"), fs::read_to_string(Admission.value(dir))?.replace("baseline", "strict"))?;
         let invalid = "settings set admission-control-config-file=invalid anonymous-auth=true";
-        fails(&servers[0], invalid, 1, "admission-control-config-file")?;
+        fails(&servers[0], invalid, 1, "--admission-control-config-file invalid")?;
         all_enforce(servers, &[Admission, Authentication])?;
 
         servers[2].run("settings unset admission-control-config-file")?;
@@ -39,12 +40,33 @@ fn change_reaches_every_server_and_an_invalid_one_none() -> Result<()> {
     })
 }
 
+#[test]
+fn invalid_edit_is_reported_until_it_is_repaired() -> Result<()> {
+    ControlPlane::run("settings-edit", |plane| {
+        let dir = plane.dir().to_owned();
+        restrictions::write_files(&dir)?;
+        plane.start(&binary()?, &[restrictions::config(&[Admission], &dir)])?;
+        let server = &plane.servers[0];
+        let file = Admission.value(&dir);
+        let valid = fs::read_to_string(&file)?;
+        fs::write(&file, valid.replace("baseline", "strict"))?;
+        wait("the report of the edit", DEADLINE, || Ok(server.run("settings")?.contains(&file).then_some(())))?;
+        let status = server.run("status")?;
+        ensure!(status.contains("cannot use all settings"), "{status}");
+        check_enforced(server, &[Admission])?;
+
+        fs::write(&file, valid.replace("baseline", "privileged"))?;
+        wait("the end of the report", DEADLINE, || Ok((!server.run("settings")?.contains(&file)).then_some(())))?;
+        check_not_enforced(server, &[Admission])?;
+        ensure!(!fs::read_to_string(server.log_file())?.contains("restarting with"), "the repair took a restart");
+        Ok(())
+    })
+}
+
 mod long {
     use e2e::{
         api::NAMESPACE,
-        control_plane::DEADLINE,
         restrictions::{DENIED_ACCOUNT, Restriction::Audit},
-        wait,
     };
     use reqwest::Method;
     use serde_json::json;

@@ -19,6 +19,15 @@ pub struct RepositoryConfig {
     pub s3: S3Settings,
 }
 
+/// Resolves symbolic links. Blocks.
+pub fn is_same_location(first: &Location, second: &Location) -> bool {
+    let resolve = |location: &Location| match location {
+        Location::Directory(dir) => Location::Directory(dir.canonicalize().unwrap_or_else(|_| dir.clone())),
+        bucket => bucket.clone(),
+    };
+    resolve(first) == resolve(second)
+}
+
 impl RepositoryConfig {
     /// Blocks.
     pub fn open(&self) -> Result<Repository> {

@@ -13,6 +13,8 @@ use reporting::{Cause, Context, Error, Event, Reporter, Result, bail, one_line};
 use reqwest::{Method, StatusCode};
 use tokio::time::{Instant, sleep};
 
+use crate::interrupt::Interrupt;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A server that restarts may accept a connection and not respond on it.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,7 +28,12 @@ pub async fn compare(admin: &AdminClient, request: &ChangeRequest) -> Result<Cha
 }
 
 /// Returns what has changed, once every server that responds has it. Fails if the change is taken back.
-pub async fn apply(admin: &AdminClient, request: &ChangeRequest, reporter: &Reporter) -> Result<Vec<Difference>> {
+pub async fn apply(
+    admin: &AdminClient,
+    request: &ChangeRequest,
+    interrupt: &Interrupt,
+    reporter: &Reporter,
+) -> Result<Vec<Difference>> {
     admin.discover_servers().await;
     // A comparison with settings that may yet be taken back could wrongly find nothing to do.
     let previous_id = wait_for_other_changes(admin, reporter).await?;
@@ -40,6 +47,24 @@ pub async fn apply(admin: &AdminClient, request: &ChangeRequest, reporter: &Repo
     if plan.needs_restart {
         reporter.report(Event::Notice("the servers restart in turn; pods keep running".to_owned()));
     }
+    // Until here, an interruption leaves nothing behind.
+    tokio::select! {
+        biased;
+        error = interrupt.wait() => {
+            Err(error.context("the change goes on if the server has received it: see `minik8s settings`"))
+        }
+        result = send(admin, request, previous_id, &plan.differences, reporter) => result,
+    }
+}
+
+/// Begins a change that makes these differences, and follows it.
+async fn send(
+    admin: &AdminClient,
+    request: &ChangeRequest,
+    previous_id: u64,
+    differences: &[Difference],
+    reporter: &Reporter,
+) -> Result<Vec<Difference>> {
     let body = serde_json::to_value(request)?;
     let id = match admin.post::<ChangeResponse>(paths::CLUSTER_SETTINGS, body, "change the settings").await {
         Ok(ChangeResponse { change: Some(id), .. }) => id,
@@ -47,7 +72,7 @@ pub async fn apply(admin: &AdminClient, request: &ChangeRequest, reporter: &Repo
         // The server may have begun the change. To send it again would repeat one that has been taken back.
         Err(error) if error.is_transient() => {
             let status = retry(RETRY_PERIOD, reporter, || poll(admin)).await.context(one_line(&error))?;
-            find_own(&status.changes, previous_id, &plan.differences).ok_or(error)?
+            find_own(&status.changes, previous_id, differences).ok_or(error)?
         }
         Err(error) => return Err(error),
     };

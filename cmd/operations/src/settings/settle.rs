@@ -5,11 +5,12 @@ use std::time::Duration;
 use admin_client::{AdminClient, RETRY_PERIOD};
 use api::cluster_api::{
     ClusterStatus,
-    cluster_settings::{Change, Phase, SettingsStatus},
+    cluster_settings::{Change, Phase, SettingsStatus, ShownValue},
     paths,
 };
 use reporting::{Error, Event, Reporter, Result, ensure};
 use reqwest::{Method, StatusCode};
+use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::change::{describe_progress, has_ended, poll};
@@ -31,6 +32,23 @@ pub struct Settled {
     /// The name and the ID of the server that was asked. The ID stands for a name that several servers have.
     names: Vec<String>,
     status: SettingsStatus,
+}
+
+/// Why a server does not enforce a setting.
+#[derive(Serialize)]
+pub struct Unenforced {
+    pub server: String,
+    pub reason: String,
+    /// Whether this is the server that was asked.
+    #[serde(skip)]
+    is_own: bool,
+}
+
+impl Unenforced {
+    /// Whether the server that was asked does without this setting. A problem names the flag that it is about.
+    pub fn is_own_failure_of(&self, name: &str) -> bool {
+        self.is_own && self.reason.split([' ', ':', ',']).any(|word| word.strip_prefix("--") == Some(name))
+    }
 }
 
 /// Asks only the client's own server. Gives up if that cannot tell for `grace`, or for longer once it has reported a
@@ -87,6 +105,29 @@ impl Settled {
         own.map(|server| server.overridden.as_slice()).unwrap_or_default()
     }
 
+    /// Lists the problems of all servers, and the other servers that may not share this one's values of `given`.
+    pub fn unenforced(&self, given: &[String]) -> Vec<Unenforced> {
+        let mut found = Vec::new();
+        for server in &self.status.servers {
+            let is_own = self.names.contains(&server.name);
+            let mut reasons = server.problems.clone();
+            if !is_own && self.status.version == 0 {
+                reasons.push("it enforces only its own flags until all servers are upgraded: give it the same".into());
+            }
+            let differing = given.iter().filter(|name| !is_own && self.may_differ(name, &server.name));
+            reasons.extend(differing.map(|name| format!("it keeps its own --{name}: see `minik8s settings`")));
+            found.extend(reasons.into_iter().map(|reason| Unenforced { server: server.name.clone(), reason, is_own }));
+        }
+        found
+    }
+
+    /// Credentials cannot be compared.
+    fn may_differ(&self, name: &str, server: &str) -> bool {
+        let Some(by_server) = self.status.undecided.get(name) else { return false };
+        let own = self.names.iter().find_map(|own_name| by_server.get(own_name));
+        by_server.get(server) != own || matches!(own, Some(Some(ShownValue::Credential)))
+    }
+
     /// Finds a change that this server's flags have made after the change `previous_id` and since a Unix time, and that
     /// was taken back.
     pub fn taken_back(&self, previous_id: u64, since: i64) -> Option<&Change> {
@@ -123,5 +164,28 @@ mod tests {
         }
         assert_eq!(settled.overridden(), ["acme-email"]);
         assert_eq!(settled.last_change_id(), 4);
+    }
+
+    #[test]
+    fn names_the_servers_that_do_not_enforce_a_flag() {
+        let with_problems = |own: &[&str], other: &[&str]| {
+            let servers = json!([{"name": "a", "problems": own}, {"name": "b", "problems": other}]);
+            json!({"version": 1, "servers": servers})
+        };
+        let mut undecided = with_problems(&[], &[]);
+        undecided["undecided"] = json!({"api-vip": {"a": {"texts": ["10.0.0.9"]}, "b": null}});
+        for (status, servers, is_failure) in [
+            (with_problems(&[], &[]), "", false),
+            (json!({"servers": [{"name": "a"}, {"name": "b"}]}), "b", false),
+            (undecided, "b", false),
+            (with_problems(&[], &["it cannot hold --api-vip: no interface"]), "b", false),
+            (with_problems(&["it cannot hold --api-vip: no interface"], &[]), "a", true),
+            (with_problems(&["--etcd-s3: no keys"], &[]), "a", false),
+        ] {
+            let settled = Settled { names: vec!["a".to_owned()], status: serde_json::from_value(status).unwrap() };
+            let found = settled.unenforced(&["api-vip".to_owned()]);
+            assert_eq!(String::from_iter(found.iter().map(|it| it.server.as_str())), servers);
+            assert_eq!(found.iter().any(|it| it.is_own_failure_of("api-vip")), is_failure, "{servers}");
+        }
     }
 }

@@ -8,6 +8,7 @@ use cluster_settings::offline;
 use reporting::{Context, Reporter, Result, ensure};
 
 use super::change;
+use crate::interrupt::Interrupt;
 
 pub enum Target {
     Cluster(AdminClient),
@@ -43,7 +44,7 @@ impl Target {
     /// Reports each difference, and returns them.
     pub async fn apply(&self, request: &ChangeRequest, reporter: &Reporter) -> Result<Vec<Difference>> {
         match self {
-            Target::Cluster(admin) => change::apply(admin, request, reporter).await,
+            Target::Cluster(admin) => change::apply(admin, request, &Interrupt::Signal, reporter).await,
             Target::LocalCopy(data_dir) => {
                 ensure!(request.from_servers.is_empty(), "a stopped server does not know the values of the others");
                 let differences = offline::change(data_dir, &request.settings)?;

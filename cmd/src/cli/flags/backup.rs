@@ -6,7 +6,7 @@ use api::validation::names;
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::{
-    ChangeOutput, IgnoreNotFound, Output, RestoreMode, RunningServer,
+    ChangeOutput, IgnoreNotFound, LocalCluster, Output, RestoreMode, RunningServer,
     repository::{ListBackups, RepositoryArgs},
     values::node_name,
 };
@@ -134,6 +134,8 @@ pub struct ChangePassphrase {
     /// File whose first line is the new passphrase.
     #[arg(long, value_name = "FILE")]
     pub new_passphrase_file: PathBuf,
+    #[command(flatten)]
+    pub cluster: LocalCluster,
     #[command(flatten)]
     pub output: ChangeOutput,
 }

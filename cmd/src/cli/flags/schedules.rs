@@ -11,7 +11,7 @@ use clap::{Args, builder::ArgPredicate, value_parser};
 use jiff::civil::Time;
 use operations::{
     backup::{
-        repository::RepositoryConfig,
+        repository::{RepositoryConfig, is_same_location},
         schedule::{Job, Schedule},
     },
     s3::S3Settings,
@@ -138,11 +138,7 @@ impl Schedules {
 
     /// Returns the passphrase file, if the server backs up to `repository`.
     pub fn passphrase_file_for(&self, repository: &Location) -> Option<&Path> {
-        let resolve = |location: &Location| match location {
-            Location::Directory(dir) => Location::Directory(dir.canonicalize().unwrap_or_else(|_| dir.clone())),
-            bucket => bucket.clone(),
-        };
-        let is_own = self.backup_repository.as_ref().is_some_and(|own| resolve(own) == resolve(repository));
+        let is_own = self.backup_repository.as_ref().is_some_and(|own| is_same_location(own, repository));
         self.backup_passphrase_file.as_deref().filter(|_| is_own)
     }
 

@@ -1,6 +1,7 @@
 //! Reads a config file and its drop-ins: YAML maps of flag names to values.
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
@@ -10,7 +11,7 @@ use api::release_0_3_0;
 use input::Node;
 
 use super::{
-    rollback_drop_in,
+    overlay, rollback_drop_in,
     schema::Schema,
     setting::{Report, Setting, Settings, Source, Value},
 };
@@ -28,6 +29,9 @@ const VERBATIM_KEYS: [&str; 7] = [
 
 /// Converts the value of a key, given whether its flag takes a value.
 type ReadTexts = fn(&str, &Node, bool) -> Result<Vec<String>, &'static str>;
+
+/// By file, the keys that are not read.
+type Skipped = BTreeMap<PathBuf, Vec<String>>;
 
 /// Paths with their content, in the order in which they apply.
 pub struct ConfigFiles(Vec<(PathBuf, io::Result<String>)>);
@@ -59,43 +63,72 @@ impl ConfigFiles {
     }
 
     /// Merges the files. A later `key` replaces the earlier values, and `key+` appends to them.
-    pub fn settings(mut self, schema: &Schema, report: &mut Report) -> Settings {
-        let for_rollback = self.0.extract_if(.., |(_, content)| content.as_deref().is_ok_and(rollback_drop_in::is_one));
-        for (path, _) in for_rollback {
-            let note = format!("not used: it is only for a rollback to {}", release_0_3_0::VERSION);
-            report.note(&path.display().to_string(), &note);
-        }
-        self.read(schema, report, texts)
+    pub fn settings(self, schema: &Schema, report: &mut Report) -> Settings {
+        self.settings_under(&Settings::default(), schema, report)
     }
 
-    /// Like [`ConfigFiles::settings`], with each [`rollback_drop_in`].
+    /// Like [`ConfigFiles::settings`], if `given` may name another data directory than the files.
+    pub fn settings_under(self, given: &Settings, schema: &Schema, report: &mut Report) -> Settings {
+        let skipped = self.only_for_rollback(given, schema, report);
+        self.read(schema, report, texts, &skipped)
+    }
+
+    /// Like [`ConfigFiles::settings`], with all of each [`rollback_drop_in`].
     pub fn settings_of_old_release(self, schema: &Schema, report: &mut Report) -> Settings {
-        self.read(schema, report, texts)
+        self.read(schema, report, texts, &Skipped::new())
+    }
+
+    fn only_for_rollback(&self, given: &Settings, schema: &Schema, report: &mut Report) -> Skipped {
+        let read_quietly = |files: &ConfigFiles| files.read(schema, &mut Report::default(), texts, &Skipped::new());
+        let mut skipped = Skipped::new();
+        for (path, content) in &self.0 {
+            let Ok(content) = content else { continue };
+            let file = path.display().to_string();
+            let found = rollback_drop_in::fingerprints(path, content).inspect_err(|error| report.problem(&file, error));
+            let Ok(Some(fingerprints)) = found else { continue };
+            let mut all = given.clone();
+            read_quietly(self).0.into_iter().for_each(|setting| all.merge(setting));
+            // A server reports why it cannot read its copy.
+            let local = overlay::read_local(&overlay::data_dir(&all));
+            let seen = local.map_or_else(|_| Some(BTreeMap::new()), |local| local.seen);
+            let drop_in = read_quietly(&ConfigFiles(vec![(path.clone(), Ok(content.clone()))]));
+            let keys = rollback_drop_in::unused_keys(&drop_in, &fingerprints, seen.as_ref());
+            if !keys.is_empty() {
+                let note = format!("used only after a rollback to {}: {}", release_0_3_0::VERSION, keys.join(", "));
+                report.note(&file, &note);
+            }
+            skipped.insert(path.clone(), keys);
+        }
+        skipped
     }
 
     /// Reads one file, in which a key without a value gives a setting without values.
     pub fn changes(path: &Path, schema: &Schema, report: &mut Report) -> Settings {
-        ConfigFiles(vec![(path.to_owned(), input::read(path))]).read(schema, report, |key, node, takes_value| {
+        let texts_or_none: ReadTexts = |key, node, takes_value| {
             if key.ends_with('+') {
                 return Err("`+` cannot append to a setting of the cluster: remove it, and list all values");
             }
             if node.is_null() { Ok(Vec::new()) } else { texts(key, node, takes_value) }
-        })
+        };
+        ConfigFiles(vec![(path.to_owned(), input::read(path))]).read(schema, report, texts_or_none, &Skipped::new())
     }
 
-    fn read(self, schema: &Schema, report: &mut Report, texts: ReadTexts) -> Settings {
+    fn read(&self, schema: &Schema, report: &mut Report, texts: ReadTexts, skipped: &Skipped) -> Settings {
         let mut settings = Settings::default();
-        for (index, (path, content)) in self.0.into_iter().enumerate() {
+        for (index, (path, content)) in self.0.iter().enumerate() {
             let file = path.display().to_string();
-            let document = content.map_err(|error| error.to_string()).and_then(|text| document(&text));
+            let document = content.as_deref().map_err(|error| error.to_string()).and_then(document);
             let Ok(document) = document.inspect_err(|error| report.problem(&file, error)) else { continue };
-            let source = Source::File { index, path };
+            let source = Source::File { index, path: path.clone() };
             for (key, node) in document.as_map().unwrap_or_default() {
                 if report.is_full() {
                     break;
                 }
                 let (text, location) = (key.as_text().unwrap_or_default(), format!("{file}: line {}", key.line()));
                 let name = text.strip_suffix('+').unwrap_or(text);
+                if skipped.get(path).is_some_and(|keys| keys.iter().any(|key| key == name)) {
+                    continue;
+                }
                 let Some(takes_value) = schema.takes_value(name) else {
                     report.problem(&location, schema.unknown(&key.redacted_key()));
                     continue;

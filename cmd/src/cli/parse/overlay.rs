@@ -20,7 +20,10 @@ use cluster_settings::{
     values,
 };
 use image::Registries;
-use machine::{data_dir::store_dir, paths::DATA_DIR};
+use machine::{
+    data_dir::store_dir,
+    paths::{DATA_DIR, shell_word},
+};
 
 use super::{
     schema::Schema,
@@ -69,6 +72,7 @@ struct Reading {
     file: Option<PathBuf>,
     /// Its file cannot be read again.
     is_pipe: bool,
+    is_missing: bool,
     own: Result<Own, String>,
 }
 
@@ -85,7 +89,7 @@ pub enum Paths {
 pub(super) fn parse(schema: &Schema, settings: Settings) -> Result<flags::Server, clap::Error> {
     let (given, local, dir) = read_server(schema, settings);
     let server = given.server(local);
-    let explain = |error: clap::Error| match requirements::check_start(&server) {
+    let explain = |error: clap::Error| match given.check_start(&server) {
         Ok(()) => error,
         Err(reason) => clap::Error::raw(ErrorKind::MissingRequiredArgument, format!("{reason}\n")),
     };
@@ -110,7 +114,7 @@ pub fn read_local(data_dir: &Path) -> cluster_settings::Result<Local> {
     Ok(if is_leftover { Local::default() } else { local })
 }
 
-fn data_dir(settings: &Settings) -> PathBuf {
+pub(super) fn data_dir(settings: &Settings) -> PathBuf {
     let value = settings.get("data-dir").and_then(|setting| setting.values.last());
     value.map_or_else(|| PathBuf::from(DATA_DIR), |value| PathBuf::from(&value.text))
 }
@@ -135,7 +139,7 @@ impl Given {
                     let mut texts = setting_changes::canonical(schema, name, &setting.texts());
                     texts.take_if(|texts| name == "cluster-dns" && Some(&*texts) == default_dns.as_ref());
                     let own = Own { value: texts.map(values::of_texts), ..Own::default() };
-                    Reading { file: None, is_pipe: false, own: Ok(own) }
+                    Reading { file: None, is_pipe: false, is_missing: false, own: Ok(own) }
                 }
             };
             readings.insert(name.to_owned(), reading);
@@ -185,6 +189,14 @@ impl Given {
         Server::new(local, sources)
     }
 
+    /// See [`requirements::check_start`].
+    pub fn check_start(&self, server: &Server) -> Result<(), String> {
+        let dir = self.data_dir();
+        let dir = std::path::absolute(&dir).unwrap_or(dir);
+        let flag = if dir == Path::new(DATA_DIR) { String::new() } else { format!(" --data-dir {}", shell_word(&dir)) };
+        requirements::check_start(server, &flag)
+    }
+
     /// A setting whose file cannot be read stays as it was `earlier`.
     pub fn sources(&self, earlier: Option<&Sources>) -> Sources {
         let source = |(name, reading): (&String, &Reading)| {
@@ -202,6 +214,13 @@ impl Given {
     pub fn failures(&self) -> BTreeMap<String, String> {
         let failure = |(name, reading): (&String, &Reading)| Some((name.clone(), reading.own.as_ref().err()?.clone()));
         self.readings.iter().filter_map(failure).collect()
+    }
+
+    /// Like [`Given::failures`], for the watched files that exist. The cluster has the content of a missing one.
+    pub fn invalid_files(&self) -> BTreeMap<String, String> {
+        let mut failures = self.failures();
+        failures.retain(|name, _| table::effect(name) == Some(Effect::Reload) && !self.readings[name].is_missing);
+        failures
     }
 
     /// Fails if a flag names a file for the first time, and that cannot be used.
@@ -312,7 +331,7 @@ impl Reading {
         {
             own = Err(format!("--{name}: {error}"));
         }
-        Reading { file: Some(file.to_owned()), is_pipe, own }
+        Reading { file: Some(file.to_owned()), is_pipe, is_missing: own.is_err() && !file.exists(), own }
     }
 }
 
@@ -387,7 +406,8 @@ mod tests {
         write_copy(dir.path(), "backup-repository: /r", texts(&[("backup-repository", "/r"), ("backup-keep", "11")]));
         let text = format!("data-dir: {}", dir.path().display());
         let error = parse_config("server", Path::new("/dev/null"), &text).unwrap_err().to_string();
-        assert!(error.contains("`minik8s settings unset --offline backup-keep`"), "{error}");
+        let command = format!("`minik8s settings unset --offline backup-keep --data-dir {}`", shell_word(dir.path()));
+        assert!(error.contains(&command), "{error}");
     }
 
     #[test]

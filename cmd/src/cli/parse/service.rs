@@ -16,7 +16,7 @@ pub fn all_settings(subcommand: &str) -> Vec<(String, Vec<String>)> {
     let (schema, mut report) = (Schema::of(subcommand), Report::default());
     let mut given = read(&schema, &[]);
     if let Some(files) = config_files(&given, Path::new(DEFAULT_CONFIG), &mut report) {
-        files.settings(&schema, &mut report).0.into_iter().for_each(|setting| given.merge(setting));
+        files.settings_under(&given, &schema, &mut report).0.into_iter().for_each(|setting| given.merge(setting));
     }
     let settings = k3s::translate(&schema, given, &mut report);
     settings.0.iter().map(|setting| (setting.name.clone(), setting.texts())).collect()

@@ -1,8 +1,12 @@
 //! `minik8s backup rm` and `minik8s backup change-passphrase`. They need no cluster, and block.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use anyhow::Result;
+use backup::Location;
 use cluster_settings::table::BACKUP_PASSPHRASE;
 use machine::{install::files, paths::DEFAULT_CONFIG};
 use operations::backup::{
@@ -18,11 +22,11 @@ use super::record;
 use crate::cli::{
     cluster_choice,
     flags::{
-        Command,
+        Command, LocalCluster,
         backup::{ChangePassphrase, RemoveBackups},
     },
     output::outln,
-    parse::parse_config,
+    parse::{parse_config, service},
     prompt,
     terminal::terminal,
 };
@@ -64,25 +68,35 @@ pub fn remove(RemoveBackups { mut ids, repository, yes, if_absent, output }: Rem
     change.finish(true, json!({"ids": plan.ids}))
 }
 
-pub fn change_passphrase(ChangePassphrase { repository, new_passphrase_file, output }: ChangePassphrase) -> Result<()> {
+pub fn change_passphrase(flags: ChangePassphrase) -> Result<()> {
+    let ChangePassphrase { repository, new_passphrase_file, cluster, output } = flags;
     let change = output.begin();
     let config = RepositoryConfig::from(repository);
-    // The settings may all be in drop-ins.
-    let text = files::read(DEFAULT_CONFIG).ok().flatten().unwrap_or_default();
-    let schedule = match parse_config("server", Path::new(DEFAULT_CONFIG), &text) {
-        Ok(Command::Server(server)) => server.schedules.passphrase_file_for(&config.location).map(|file| {
-            if server.cluster.is_inherited(BACKUP_PASSPHRASE) {
-                ScheduleSource::Cluster { data_dir: server.data.data_dir.clone() }
-            } else {
-                ScheduleSource::File(file.to_owned())
-            }
-        }),
-        _ => None,
-    };
+    let schedule = ScheduleSource::of_server(&server_dir(&cluster), &config.location)
+        .or_else(|| configured_schedule(&config.location));
     passphrase::change(&config, &new_passphrase_file, schedule.as_ref(), terminal())?;
     outln!("changed the passphrase: keep a copy of the new one outside the cluster");
     if schedule.is_none() {
         outln!("if a cluster backs up to this repository, run now:  minik8s settings set {BACKUP_PASSPHRASE}=FILE");
     }
     change.finish(true, json!({}))
+}
+
+fn server_dir(cluster: &LocalCluster) -> PathBuf {
+    let configured = service::all_settings("server").into_iter().find(|(name, _)| name == "data-dir");
+    let configured = configured.and_then(|(_, mut values)| values.pop()).filter(|_| !cluster.is_selected());
+    configured.map_or_else(|| cluster.data_dir(), PathBuf::from)
+}
+
+/// Finds a schedule in the config files that the server has not run with yet.
+fn configured_schedule(location: &Location) -> Option<ScheduleSource> {
+    // The settings may all be in drop-ins.
+    let text = files::read(DEFAULT_CONFIG).ok().flatten().unwrap_or_default();
+    let Ok(Command::Server(server)) = parse_config("server", Path::new(DEFAULT_CONFIG), &text) else { return None };
+    let file = server.schedules.passphrase_file_for(location)?;
+    if server.cluster.is_inherited(BACKUP_PASSPHRASE) {
+        Some(ScheduleSource::Cluster { data_dir: server.data.data_dir.clone() })
+    } else {
+        Some(ScheduleSource::File { file: file.to_owned(), data_dir: None })
+    }
 }

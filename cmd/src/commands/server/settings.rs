@@ -282,7 +282,7 @@ impl Keeper<'_> {
         };
         let setup = configure.await;
         let _ = fs::remove_dir_all(&dir);
-        setup.map_err(|error| one_line(&error).replace(&format!("{}/", dir.display()), ""))
+        setup.map_err(|error| one_line(&error))
     }
 
     /// Writes the copy and the passphrases if they have changed. A server must run even on a full disk.

@@ -152,7 +152,7 @@ impl Machine {
                 Ok(()) => {}
                 Err(error) if flags.cluster.tries(&["api-vip"]) => return Err(error),
                 Err(error) => {
-                    problems.push(format!("it cannot hold the virtual IP: {}", one_line(&error)));
+                    problems.push(format!("it cannot hold the virtual IP of --api-vip: {}", one_line(&error)));
                     api_vip = None;
                 }
             }

@@ -1,6 +1,6 @@
 //! Formats the cluster's settings. Pure.
 
-use api::cluster_api::cluster_settings::{ServerSettings, SettingsStatus, ShownValue};
+use api::cluster_api::cluster_settings::{Change, Phase, ServerSettings, SettingsStatus, ShownValue};
 use serde_json::Value;
 use similar::TextDiff;
 use utils::text::escape;
@@ -30,11 +30,26 @@ pub fn text(status: &SettingsStatus) -> String {
         out +=
             "ERROR: each server enforces its own value. To decide, run:  minik8s settings adopt SERVER [SETTING...]\n";
     }
+    let pending = String::from_iter(status.changes.iter().filter_map(pending));
+    if !pending.is_empty() {
+        out += &format!("\n{pending}");
+    }
     let notes = String::from_iter(status.servers.iter().flat_map(|server| notes(server, status.version)));
     if !notes.is_empty() {
         out += &format!("\n{notes}");
     }
     out
+}
+
+/// Describes a change that has not ended.
+fn pending(change: &Change) -> Option<String> {
+    let progress = match change.phase {
+        Phase::Trying => format!("{} tries it", change.server),
+        Phase::RollingOut => "the servers take it in turn".to_owned(),
+        Phase::Applied | Phase::TakenBack => return None,
+    };
+    let differences = Vec::from_iter(change.differences.iter().map(ToString::to_string));
+    Some(output::line(&format!("a change is under way ({progress}): {}", differences.join(", "))))
 }
 
 fn notes(server: &ServerSettings, version: u64) -> Vec<String> {
@@ -74,4 +89,21 @@ fn scalar(text: &str) -> String {
 pub fn file_diff(old: &str, new: &str) -> String {
     let diff = TextDiff::from_lines(old, new).unified_diff().context_radius(CONTEXT_LINES).to_string();
     diff.lines().map(|line| output::line(&format!("    {line}"))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn shows_a_change_until_it_has_ended() {
+        for (phase, is_shown) in [("Trying", true), ("RollingOut", true), ("Applied", false), ("TakenBack", false)] {
+            let differences = json!([{"name": "snapshot-keep", "to": {"texts": ["9"]}}]);
+            let change = json!({"id": 1, "time": "", "server": "a", "differences": differences, "phase": phase});
+            let shown = text(&serde_json::from_value(json!({"changes": [change]})).unwrap());
+            assert_eq!(shown.contains("snapshot-keep: (default) -> 9"), is_shown, "{shown}");
+        }
+    }
 }

@@ -18,7 +18,6 @@ use cluster_settings::{
     values::{self, Changes},
 };
 use machine::paths::DEFAULT_CONFIG;
-use serde_json::json;
 use utils::AtomicFile;
 
 use crate::{
@@ -32,9 +31,6 @@ use crate::{
     },
     wiring::join,
 };
-
-/// They are also names of k3s, which imply `--node` in a config file.
-const IMPLY_NODE: [&str; 2] = ["disable-kube-proxy", "disable-network-policy"];
 
 /// Drop-ins are numbered with three digits.
 const MAX_DROP_INS_PER_VERSION: usize = 1000;
@@ -86,7 +82,7 @@ fn check_settings(server: &Server, data_dir: &Path, is_node: bool, of_old_releas
         return Ok(());
     }
     let directory = Directory::of(data_dir);
-    let files_dir = directory.path().join("rollback");
+    let files_dir = directory.path().join(rollback_drop_in::FILES_DIR);
     files::write(&files_dir, &server.running)?;
     let text = to_config(&missing, &files_dir.to_string_lossy(), is_node);
     let drop_in = write_drop_in(directory.path(), server.local.settings.stamp.version, &text)?;
@@ -98,12 +94,10 @@ fn check_settings(server: &Server, data_dir: &Path, is_node: bool, of_old_releas
     )
 }
 
-/// Replaces no earlier drop-in, because its copies are recognized by it.
-fn write_drop_in(dir: &Path, version: u64, settings: &str) -> Result<PathBuf> {
+/// Replaces no earlier drop-in, because this one has only what the earlier ones lack.
+fn write_drop_in(dir: &Path, version: u64, content: &str) -> Result<PathBuf> {
     for number in 0..MAX_DROP_INS_PER_VERSION {
-        // It sorts after the user's drop-ins, and after the earlier ones.
-        let path = dir.join(format!("zz-settings-{version:06}-{number:03}.yaml"));
-        let content = rollback_drop_in::content(&path, settings);
+        let path = dir.join(rollback_drop_in::file_name(version, number));
         if fs::read_to_string(&path).is_ok_and(|earlier| earlier != content) {
             continue;
         }
@@ -114,7 +108,7 @@ fn write_drop_in(dir: &Path, version: u64, settings: &str) -> Result<PathBuf> {
 }
 
 fn to_config(changes: &Changes, files_dir: &str, is_node: bool) -> String {
-    let mut lines = Vec::new();
+    let mut keys = Vec::new();
     for (name, value) in changes {
         let texts = match value {
             None => Vec::new(),
@@ -123,12 +117,12 @@ fn to_config(changes: &Changes, files_dir: &str, is_node: bool) -> String {
             Some(_) if table::format(name).is_some() => vec![format!("{files_dir}/{name}")],
             Some(value) => value.texts.clone(),
         };
-        lines.push(format!("{name}: {}\n", json!(texts)));
+        keys.push((name.as_str(), texts));
     }
-    if IMPLY_NODE.iter().any(|name| changes.contains_key(*name)) {
-        lines.push(format!("node: {is_node}\n"));
+    if rollback_drop_in::IMPLY_NODE.iter().any(|name| changes.contains_key(*name)) {
+        keys.push(("node", vec![is_node.to_string()]));
     }
-    lines.concat()
+    rollback_drop_in::content(&keys)
 }
 
 #[cfg(test)]
@@ -182,8 +176,33 @@ mod tests {
         let refusal = check(&args).unwrap_err().to_string();
         assert!(refusal.contains("in disable-dns: copy"), "{refusal}");
 
-        fs::write(&drop_in, fs::read_to_string(&drop_in).unwrap() + "snapshot-interval: 7h\n").unwrap();
-        assert!(sources().is_some_and(|sources| sources.contains_key("snapshot-interval")), "an edit is ignored");
+        // Neither the original nor the place of the data directory matters.
+        fs::remove_file(directory.path().join("zz-settings-000007-000.yaml")).unwrap();
+        let moved = fs::read_to_string(&drop_in).unwrap().replace(&dir.path().display().to_string(), "/moved");
+        fs::write(&drop_in, &moved).unwrap();
+        assert!(sources() == seen, "a corrected path counts as an edit");
+
+        let edited = moved.replace("snapshot-keep: []", "snapshot-keep: 4");
+        fs::write(&drop_in, format!("# mine\n{edited}snapshot-interval: 7h\n")).unwrap();
+        let own = sources().unwrap();
+        assert_eq!(Vec::from_iter(own.keys().map(String::as_str)), ["snapshot-interval", "snapshot-keep"]);
+        assert!(own["snapshot-keep"].value == Some(values::of_texts(["4"])));
+
+        fs::write(drop_in.with_file_name(rollback_drop_in::file_name(7, 0)), "disable-dns: true").unwrap();
+        assert!(parse::parse_quietly(&args).is_err_and(|error| error.to_string().contains("has lost its comment")));
+    }
+
+    #[test]
+    fn server_without_a_copy_keeps_the_settings_of_a_drop_in() {
+        let dir = tempfile::tempdir().unwrap();
+        let args = configure(dir.path(), &rollback_drop_in::content(&[("snapshot-keep", vec!["9".to_owned()])]));
+        // The second start has the copy of the first.
+        for _ in 0..2 {
+            let Ok(Command::Server(flags)) = parse::parse_quietly(&args) else { panic!("the flags are invalid") };
+            let seen = flags.cluster.given.as_ref().map(|given| given.sources(None));
+            assert!(seen.as_ref().is_some_and(|seen| seen.contains_key("snapshot-keep")));
+            Directory::of(dir.path()).write(&Local { seen, ..Local::default() }).unwrap();
+        }
     }
 
     #[test]

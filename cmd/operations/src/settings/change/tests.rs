@@ -6,16 +6,22 @@ use admin_client::KubeContext;
 use axum::{Router, http::Uri};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 use super::*;
 
-/// Runs a change against these responses of the settings' route, and expects that it uses all of them.
+/// Runs a change against these responses of the settings' route, and expects that it uses all of them. The user
+/// interrupts it if it asks for more.
 async fn apply_with(responses: Vec<(u16, Value)>) -> Result<Vec<Difference>> {
     utils::tls::install_provider();
     let responses = Arc::new(Mutex::new(VecDeque::from(responses)));
     let remaining = Arc::clone(&responses);
+    let (interrupt, requested) = watch::channel(false);
     let handler = move |uri: Uri| async move {
         let next = if uri.path() == paths::CLUSTER_SETTINGS { remaining.lock().pop_front() } else { None };
+        if next.is_none() && uri.path() == paths::CLUSTER_SETTINGS {
+            interrupt.send_replace(true);
+        }
         let (code, body) = next.unwrap_or((404, Value::Null));
         (StatusCode::from_u16(code).expect("a status code"), body.to_string())
     };
@@ -23,7 +29,7 @@ async fn apply_with(responses: Vec<(u16, Value)>) -> Result<Vec<Difference>> {
     let server = format!("http://{}", listener.local_addr()?);
     tokio::spawn(axum::serve(listener, Router::new().fallback(handler)).into_future());
     let admin = AdminClient::new(KubeContext { server, ..KubeContext::default() })?;
-    let result = apply(&admin, &ChangeRequest::default(), &Reporter::to_log()).await;
+    let result = apply(&admin, &ChangeRequest::default(), &Interrupt::Request(requested), &Reporter::to_log()).await;
     assert!(responses.lock().is_empty(), "{result:?}");
     result
 }
@@ -66,4 +72,10 @@ async fn change_without_a_response_is_followed_and_not_sent_again() {
 async fn nothing_is_unchanged_until_an_earlier_change_has_ended() {
     let responses = vec![in_phase("Trying"), in_phase("Applied"), empty(200)];
     assert!(apply_with(responses).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn interruption_says_that_the_change_goes_on() {
+    let error = apply_with(vec![empty(200), accepted(), accepted(), in_phase("Trying")]).await.unwrap_err();
+    assert!(matches!(error.kind(), Cause::Interrupted) && one_line(&error).contains("goes on"), "{error:#}");
 }

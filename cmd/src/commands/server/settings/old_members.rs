@@ -46,11 +46,14 @@ pub async fn find(data_dir: &Path, store: &SettingsStore, is_wanted: impl Fn(u64
 /// Keeps [`Handler::old_members`] up to date. Asks only the members that lack the latest settings.
 pub async fn watch(data_dir: &Path, store: &SettingsStore, handler: &Handler) -> Infallible {
     loop {
-        sleep(POLL_INTERVAL).await;
-        let Ok(Observation { record, .. }) = Observation::take(store, &mut Keyring::default(), &[]) else { continue };
-        match find(data_dir, store, |id| record.is_behind(id)).await {
-            Ok(found) => *handler.old_members.lock() = found,
-            Err(error) => tracing::warn!(error = one_line(&error), "failed to check why a server lacks the settings"),
+        if let Ok(Observation { record, .. }) = Observation::take(store, &mut Keyring::default(), &[]) {
+            match find(data_dir, store, |id| record.is_behind(id)).await {
+                Ok(found) => *handler.old_members.lock() = found,
+                Err(error) => {
+                    tracing::warn!(error = one_line(&error), "failed to check why a server lacks the settings")
+                }
+            }
         }
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -9,7 +9,7 @@ use cluster_settings::{
     files,
     local::{Export, Local},
     plan::Server,
-    requirements, sources, table, values,
+    sources, table, values,
 };
 use reporting::one_line;
 
@@ -23,7 +23,7 @@ impl<'a> Keeper<'a> {
         let local = overlay::read_local(&machine.data_dir)?;
         let keyring = directory.read_keyring()?;
         let server = given.server(local.clone());
-        requirements::check_start(&server).map_err(anyhow::Error::msg)?;
+        given.check_start(&server).map_err(anyhow::Error::msg)?;
         let (handler, requests) = Handler::new(&server, keyring.clone());
         Ok(Keeper {
             machine,
@@ -46,14 +46,17 @@ impl<'a> Keeper<'a> {
 
     /// Takes the settings of the cluster that this server is about to join.
     pub fn inherit(&mut self, Export { settings, own }: Export) -> Result<()> {
-        let conflicts = sources::conflicts(&settings, &self.given.sources(None));
+        let given = self.given.sources(None);
+        let conflicts = sources::conflicts(&settings, &given);
         if !conflicts.is_empty() {
             let has_registries = conflicts.iter().any(|name| name == table::REGISTRIES);
             let hint = if has_registries { ", and /etc/minik8s/registries.yaml" } else { "" };
+            let flags =
+                Vec::from_iter(conflicts.iter().map(|name| sources::describe_conflict(name, &settings, &given)));
             bail!(
-                "--{}: this cluster has another value, which a joining server takes: remove it from this server's \
+                "{}: this cluster has another value, which a joining server takes: remove it from this server's \
                  flags{hint}, or first change it with `minik8s settings set`",
-                conflicts.join(", --")
+                flags.join(", ")
             );
         }
         self.server = self.given.server(Local { settings, own, ..Local::default() });
@@ -91,7 +94,7 @@ impl<'a> Keeper<'a> {
         let mut setup = self.configure(&self.server, &self.server.running, &dir, paths).await?;
         let sealed = self.server.running.iter().filter(|(name, value)| values::is_sealed(name, value));
         setup.problems.extend(sealed.map(|(name, _)| {
-            format!("it lacks the passphrase, and runs no job that needs it: run `minik8s settings set {name}=FILE`")
+            format!("it lacks --{name}, and runs no job that needs it: run `minik8s settings set {name}=FILE`")
         }));
         for problem in &setup.problems {
             tracing::warn!("this server does without a setting of the cluster: {problem}");
@@ -118,7 +121,15 @@ impl<'a> Keeper<'a> {
 
     pub(super) async fn configure(&self, server: &Server, values: &Values, dir: &Path, paths: Paths) -> Result<Setup> {
         let flags = self.given.flags(server, values, dir, paths).map_err(|error| anyhow!(without_usage(&error)))?;
-        self.machine.configure(flags).await
+        let own_path = |name: &str| {
+            let own = server.sources.get(name).filter(|own| own.value.as_ref() == values.get(name))?;
+            own.texts.first().cloned()
+        };
+        self.machine.configure(flags).await.map_err(|error| {
+            let stored = one_line(&error);
+            let named = files::name_originals(&stored, dir, own_path);
+            if named == stored { error } else { anyhow!(named) }
+        })
     }
 }
 

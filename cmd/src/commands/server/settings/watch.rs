@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use tokio::{task::spawn_blocking, time::sleep};
+use utils::text::printable;
 
 use super::Keeper;
 use crate::cli::parse::overlay::Given;
 
 /// Leaves time for an edit to reach all servers within ten seconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(4);
+/// The reason for an invalid edit goes into the record, and may quote the file.
+const MAX_REASON_CHARS: usize = 500;
 
 /// A file system that hangs holds up only this future, and one thread.
 pub async fn reread_later(given: Given) -> Given {
@@ -18,10 +21,11 @@ pub async fn reread_later(given: Given) -> Given {
 }
 
 impl Keeper<'_> {
-    /// Takes each valid edit into the server's sources, from where the plan publishes it.
+    /// Takes each valid edit into the server's sources, from where the plan publishes it. It reports the others.
     pub(super) async fn take_edits(&mut self, given: Given) {
         self.given = given;
         self.log_failures();
+        let mut invalid = self.given.invalid_files();
         let edited = self.given.sources(Some(&self.server.sources));
         // Only the default file of registries can leave the sources.
         self.server.sources.retain(|name, _| edited.contains_key(name));
@@ -32,14 +36,17 @@ impl Keeper<'_> {
                 continue;
             }
             let mut candidate = self.server.clone();
-            candidate.sources.insert(name, own);
+            candidate.sources.insert(name.clone(), own);
             let values = candidate.local.values(&candidate.sources);
             let error = self.validate(&candidate, &values).await.err();
-            if error.is_none() {
-                self.server.sources = candidate.sources;
+            match &error {
+                None => self.server.sources = candidate.sources,
+                Some(reason) => drop(invalid.insert(name, reason.clone())),
             }
             self.log_once(&subject, error);
         }
+        self.server.invalid_edits =
+            invalid.into_iter().map(|(name, reason)| (name, printable(&reason, MAX_REASON_CHARS))).collect();
     }
 
     pub(super) fn log_failures(&mut self) {
