@@ -14,6 +14,8 @@ git cat-file -e "$commit^{commit}" || {
   exit 1
 }
 
+# Without a protoc, two build scripts of 0.3.0 may each build one in the same directory, and fail.
+.ci/packages protobuf-compiler libprotobuf-dev
 # Outside the repository, so that cargo does not merge today's .cargo/config.toml into that commit's.
 source=$(mktemp -d)
 trap 'rm -rf "$source"' EXIT
