@@ -148,26 +148,27 @@ impl CrdWatcher {
     }
 }
 
-/// Waits until the catalog reflects the stored CRDs. Returns false if it already did, or on timeout.
-pub async fn catch_up(store: &EncryptedStore, kinds: &ServedKinds) -> bool {
-    let has_waited = kinds.awaits_new_crds && wait_for_new_crds(store, kinds).await;
-    wait_for_catalog(store, kinds).await || has_waited
+/// Waits, for a bounded time, until the catalog reflects the stored CRDs. Look a kind up again even if there was
+/// nothing to wait for: the catalog may have changed since the first lookup.
+pub async fn catch_up(store: &EncryptedStore, kinds: &ServedKinds) {
+    if kinds.awaits_new_crds {
+        wait_for_new_crds(store, kinds).await;
+    }
+    wait_for_catalog(store, kinds).await;
 }
 
-/// Waits until the CRD controller has written the status of each new CRD. Returns false if there is none, or on
-/// timeout.
-async fn wait_for_new_crds(store: &EncryptedStore, kinds: &ServedKinds) -> bool {
+/// Waits until the CRD controller has written the status of each new CRD.
+async fn wait_for_new_crds(store: &EncryptedStore, kinds: &ServedKinds) {
     let (range, mut crd_revision) = (range(), kinds.crd_revision.subscribe());
     let has_new = || store.raw().snapshot().range(&range.start[..]..&range.end[..]).any(|kv| kv.version == 1);
-    has_new() && timeout(ESTABLISH_TIMEOUT, crd_revision.wait_for(|_| !has_new())).await.is_ok()
+    let _ = timeout(ESTABLISH_TIMEOUT, crd_revision.wait_for(|_| !has_new())).await;
 }
 
-async fn wait_for_catalog(store: &EncryptedStore, kinds: &ServedKinds) -> bool {
+async fn wait_for_catalog(store: &EncryptedStore, kinds: &ServedKinds) {
     let range = range();
     let snapshot = store.raw().snapshot();
     let newest: Revision =
         snapshot.range(&range.start[..]..&range.end[..]).map(|kv| kv.mod_revision).max().unwrap_or_default();
     let mut crd_revision = kinds.crd_revision.subscribe();
-    let is_behind = *crd_revision.borrow_and_update() < newest;
-    is_behind && timeout(CATCH_UP_TIMEOUT, crd_revision.wait_for(|crd_revision| *crd_revision >= newest)).await.is_ok()
+    let _ = timeout(CATCH_UP_TIMEOUT, crd_revision.wait_for(|crd_revision| *crd_revision >= newest)).await;
 }

@@ -177,7 +177,10 @@ async fn apply_one(app: &App, object: &Object) -> Result<(), String> {
     let find = || app.kinds.catalog().by_kind(&version, &kind_name).cloned();
     let kind = match find() {
         // An earlier file may have just created its CRD.
-        None if crd_watch::catch_up(&app.storage.store, &app.kinds).await => find(),
+        None => {
+            crd_watch::catch_up(&app.storage.store, &app.kinds).await;
+            find()
+        }
         found => found,
     };
     let kind = kind.ok_or_else(|| format!("no matches for kind {kind_name:?} in version {version:?}"))?;

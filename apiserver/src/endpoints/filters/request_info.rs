@@ -28,8 +28,8 @@ pub async fn resolve(store: &EncryptedStore, kinds: &ServedKinds, head: &Parts) 
     let (path, method) = (head.uri.path(), &head.method);
     let mut route = info::parse(&kinds.catalog(), method, path, &query);
     // The kind may belong to a CRD that was just created.
-    if !matches!(route, Ok(Route::Resource(_))) && path.starts_with("/apis") && crd_watch::catch_up(store, kinds).await
-    {
+    if !matches!(route, Ok(Route::Resource(_))) && path.starts_with("/apis") {
+        crd_watch::catch_up(store, kinds).await;
         route = info::parse(&kinds.catalog(), method, path, &query);
     }
     Target { route, query, method: method.as_str().to_ascii_lowercase() }
