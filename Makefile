@@ -87,12 +87,14 @@ PREVIOUS_BUILD := $(CURDIR)/target/compat/$(PREVIOUS_RELEASE)/minik8s
 COMPAT := target/$(HOST)/debug/examples/compat
 compat: export MINIK8S_BIN = $(SUITE_BINARY)
 compat: export MINIK8S_PREVIOUS_BIN = $(PREVIOUS_BUILD)
+compat: $(HELM_BINARY)
 compat: nextest-setup suite-setup $(CSI_PROGRAMS)/driver $(CSI_PROGRAMS)/registrar $(if $(BINARY),,suite-build)
 	@.ci/packages $(TEST_PACKAGES)
+	@.ci/tools minio
 	cargo build --locked --package e2e --example compat
 	e2e/scenarios/compat/build.sh $(PREVIOUS_RELEASE)
 	$(COMPAT) upgrade --from $(PREVIOUS_BUILD) --to $(SUITE_BINARY) --csi-programs $(CSI_PROGRAMS)
-	$(call second-tier,test(=upgrade_command::upgrades_from_a_url_and_rolls_back))
+	$(call second-tier,test(=upgrade_command::upgrades_from_a_url_and_rolls_back) | $(PREVIOUS_RELEASE_TESTS))
 	$(COMPAT) trash --from $(PREVIOUS_BUILD) --to $(SUITE_BINARY)
 	$(COMPAT) settings --from $(PREVIOUS_BUILD) --to $(SUITE_BINARY)
 

@@ -188,7 +188,7 @@ async fn fetch_json(app: &App, remote: &AggregatedApi, path: &str) -> Result<Val
         *request.uri_mut() = path.parse().map_err(|error| format!("{path}: {error}"))?;
         set_identity_headers(request.headers_mut(), &Identity::master("system:kube-aggregator"))
             .map_err(|status| status.message)?;
-        let proxy_request = ProxyRequest { request, upgrade: None, usage: None };
+        let proxy_request = ProxyRequest { request, upgrade: None, usage: None, revocation: None };
         let response = proxy::forward(proxy_request, stream, &service_address(&remote.spec))
             .await
             .map_err(|status| status.message)?;

@@ -5,6 +5,7 @@ pub mod bootstrap_token;
 pub mod jwt;
 pub mod node_identity;
 pub mod oidc;
+pub mod pod_tokens;
 pub mod signing_keys;
 
 use std::{path::PathBuf, sync::Arc};
@@ -123,7 +124,7 @@ pub struct AuthenticationOptions {
 impl Authentication {
     pub fn load(options: AuthenticationOptions, storage: Arc<Storage>, pki: &Pki) -> Result<Authentication, Error> {
         Ok(Authentication {
-            signing_keys: Arc::new(SigningKeys::new(storage.store.clone(), pki.service_account_key.clone())),
+            signing_keys: Arc::new(SigningKeys::new(storage.store.clone(), pki)),
             storage,
             config_file: AuthenticationConfig::load(options.config_file, options.oidc.as_ref())?,
             token_webhook: Reloadable::load(options.token_webhook)?,
@@ -339,7 +340,7 @@ mod tests {
             data_dir: dir,
             sans: BTreeSet::new(),
             url: String::new(),
-            token: None,
+            secrets: Default::default(),
             now: 1_800_000_000,
         };
         KeyRing::of(&Pki::load(&inputs).unwrap().service_account_key)

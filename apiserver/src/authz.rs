@@ -139,6 +139,22 @@ pub async fn is_allowed_locally(
     Ok(run_authorizers(authz, identity, None, attributes, Freshness::Local).await?.is_none())
 }
 
+/// Whether the user may read every Secret of a namespace, or of all if it is empty. What a Secret's value may have
+/// got into, such as an old value in the history, is only for such a user. The caller has taken a read barrier.
+pub async fn may_read_secrets(authz: &Authorization, identity: &Identity, namespace: &str) -> Result<bool, Status> {
+    Ok(is_allowed_locally(authz, identity, &on_secrets("list", namespace)).await?
+        || is_allowed_locally(authz, identity, &on_secrets("get", namespace)).await?)
+}
+
+/// The 403 for a user without [`may_read_secrets`]. `reason` says what needs that permission.
+pub fn needs_secrets(identity: &Identity, namespace: &str, reason: &str) -> Status {
+    forbidden(identity, &on_secrets("get", namespace), reason)
+}
+
+fn on_secrets<'a>(verb: &'a str, namespace: &'a str) -> Attributes<'a> {
+    Attributes::Resource { verb, group: "", version: "v1", resource: "secrets", subresource: "", namespace, name: "" }
+}
+
 /// Requires `create` for a request that turns out to create something: an update or apply of a missing object, or a
 /// WebSocket GET into a pod.
 pub async fn require_create(authz: &Authorization, identity: &Identity, target: &RequestInfo) -> Result<(), Status> {

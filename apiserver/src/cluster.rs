@@ -1,8 +1,10 @@
 //! Membership of servers and nodes, bootstrap objects, and snapshots.
 
 pub mod bootstrap;
+pub mod carry_over;
 pub mod clone;
 pub mod discovery;
+pub mod encryption_key;
 pub mod join_tokens;
 pub mod local_node;
 pub mod manifests;
@@ -18,7 +20,11 @@ pub mod snapshot;
 pub mod status;
 pub mod upgrade;
 
-use std::{net::IpAddr, path::PathBuf, sync::Arc};
+use std::{
+    net::IpAddr,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+};
 
 use api::{cluster_api::NetworkFlags, components::Disabled};
 use store::StoreThread;
@@ -69,6 +75,7 @@ pub struct ClusterState {
     /// Serializes membership changes.
     membership_lock: Mutex<()>,
     snapshot_slots: Arc<tokio::sync::Semaphore>,
+    snapshot_seal: OnceLock<snapshot::SealSource>,
     /// The URL of a peer through which this server must rejoin as a new member: the cluster was restored or recovered
     /// without it, or it was reverted to an earlier state.
     pub superseded_by: watch::Sender<Option<String>>,
@@ -104,12 +111,13 @@ impl ClusterState {
             peers: config.peers.clone(),
             raft_thread,
             local_node: LocalNode::new(config.node_monitor_grace),
-            shared_secrets: Verifiers::new(&config.access.shared_secrets, pki),
+            shared_secrets: Verifiers::default(),
             settings: settings::SettingsState::new(config.settings.clone()),
             report: Default::default(),
             upgrade: UpgradeState::new(&config.data_dir),
             membership_lock: Mutex::default(),
             snapshot_slots: Arc::new(tokio::sync::Semaphore::new(snapshot::MAX_STREAMS)),
+            snapshot_seal: OnceLock::new(),
             superseded_by: watch::Sender::new(None),
             partitioned: watch::Sender::new(false),
         }

@@ -2,7 +2,7 @@
 //!
 //! - `capture`, `diff`: what a write leaves in the history
 //! - `record`: its form in the [replicated log](crate::replicated_log)
-//! - `timeline`, `filter`, `visibility`, `owners`: queries
+//! - `timeline`, `filter`, `visibility`, `redaction`, `owners`: queries
 //! - `nodes`: the history that nodes keep
 //!
 //! Invariant: no write waits for the history, or fails because of it.
@@ -14,6 +14,7 @@ pub mod nodes;
 pub mod options;
 mod owners;
 pub mod record;
+mod redaction;
 pub mod timeline;
 mod visibility;
 

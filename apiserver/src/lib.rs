@@ -93,6 +93,7 @@ mod tests;
 // For the model of the API server in the controller tests, so that it uses the same logic.
 pub use admission::plugins::resource_quota::charge as charge_quota;
 pub use admission::plugins::{default_toleration_seconds::DefaultTolerationSeconds, selection::AdmissionPlugins};
+use api::cluster_api::TokenRole;
 use app::App;
 pub use audit::AuditOptions;
 pub use authn::{TokenOptions, oidc::OidcOptions};
@@ -100,15 +101,17 @@ pub use authz::AuthorizationModes;
 use cidrs::{AdvertisedAddress, Network};
 pub use cluster::{
     bootstrap::restored_volumes::{VolumeAnnotations, annotate_volumes_at_start},
-    clone,
-    join_tokens::derive_for_one_day as derive_one_day_token,
+    carry_over, clone,
     members::{save_join_response, server_join_request},
     peers::Peers,
     rehearsal::check_restored,
     restored_nodes::open_node_names,
     settings::{RequestCredentials, SettingsHandler, SettingsStore, StoredSettings},
     shared_secrets::proof::{BoundSecret, PROOF_HEADER, PROOF_PARAMETER, SharedSecrets},
-    snapshot::{DATA_FORMAT, Snapshot, SnapshotKeys, SnapshotStream, Snapshots},
+    snapshot::{
+        DATA_FORMAT, SEAL_HEADER, SealFormat, Snapshot, SnapshotKeys, SnapshotStream, Snapshots,
+        credentials::credential_records,
+    },
     status::local_report::VipState,
 };
 pub use config::{
@@ -118,15 +121,21 @@ pub use error::Error;
 pub use history::options::HistoryOptions;
 pub use metrics::ComponentProbes;
 pub use pki::{
-    KeyError, TLS_FILES, check_keys, generate_missing_keys, missing_keys,
+    KeyError, TLS_FILES, check_keys, generate_missing_keys, missing_keys, snapshot_passphrase,
+    token_files::{
+        SnapshotTokens, derive_one_day_token, ensure_server_token, fresh_server_token, snapshot_tokens,
+        tokens_allow_rollback, write_shared_file,
+    },
     trust_file::{former_ca_hashes, known_ca_hashes},
 };
 pub use registry::{eviction::consume_budget, node_port_range::NodePortRange};
 pub use request::user::Identity;
 pub use standalone::{CredentialFiles, Standalone};
 use storage::encryption::EncryptedStore;
-pub use storage::encryption::WrappedKeys;
-pub use util::data_dir::create_dir as create_private_dir;
+pub use storage::encryption::{
+    WrappedKeys, encryption_key_of, encryption_keys, install_encryption_key, rewrap_store, settle_encryption_key,
+};
+pub use util::data_dir::{create_dir as create_private_dir, shared_path as shared_file_path};
 
 pub use crate::storage::leader_fence::Term;
 use crate::{
@@ -267,10 +276,14 @@ impl Server {
         server.tasks.spawn(cluster::upgrade::run(server.app.clone()).boxed());
         server.tasks.spawn(encryption::rotate::run(server.app.storage.store.clone()).boxed());
         server.tasks.spawn(signing_keys::run(server.app.authn.signing_keys.clone()).boxed());
+        if !is_standalone {
+            server.tasks.spawn(authn::pod_tokens::announce(server.app.clone()).boxed());
+        }
         server.tasks.spawn(members::reconcile::run(server.app.clone()).boxed());
-        let app = server.app.clone();
-        let token_file = async move { join_tokens::sync_token_file(&app.cluster, &app.trust, &app.storage).await };
-        server.tasks.spawn(token_file.boxed());
+        if !is_standalone {
+            server.tasks.spawn(join_tokens::run(server.app.clone()).boxed());
+            server.tasks.spawn(trust::credentials::unattended::run(server.app.clone()).boxed());
+        }
         server.tasks.spawn(bootstrap::reconcile_forever(server.app.clone(), advertised).boxed());
         if bootstrap::dns_service::reconcile_once(&server.app).await.is_err() {
             server.tasks.spawn(bootstrap::dns_service::reconcile_until_done(server.app.clone()).boxed());
@@ -321,22 +334,24 @@ impl Server {
         superseded(self.app.clone())
     }
 
-    /// The token with which another server joins, in the format of [`Server::join_token`].
+    /// The token in the file `server-token`.
     pub fn server_token(&self) -> String {
-        self.app.pki().server_token.to_string()
+        self.app.pki().join_secrets.server.file_token(TokenRole::Server, util::clock::seconds())
     }
 
-    /// The permanent agent token: `m8s1.<sha256 of the CA>.<secret>`. Users are shown a [one-day
-    /// token](derive_one_day_token).
+    /// The token in the file `token`.
     pub fn join_token(&self) -> String {
-        join_tokens::permanent_token(&self.app.storage.store, &self.app.pki())
-            .unwrap_or_else(|_| self.app.pki().join_token.clone())
-            .to_string()
+        self.app.pki().join_secrets.agent.file_token(TokenRole::Agent, util::clock::seconds())
+    }
+
+    /// An agent token for display.
+    pub fn one_day_token(&self) -> String {
+        self.app.pki().join_secrets.agent.one_day_token(util::clock::seconds())
     }
 
     /// The embedded node's join token, which may take over a dead node's name.
     pub fn local_node_token(&self) -> String {
-        self.app.cluster.local_node.token(&self.app.pki().join_token.ca_hash)
+        self.app.cluster.local_node.token(&self.app.pki().join_secrets.agent.ca_hash)
     }
 
     /// Keeps the embedded node labelled as control plane while polled. Call only after it has joined and owns the name.
@@ -361,7 +376,7 @@ impl Server {
 
     /// Returns a snapshot handle, valid while the store is open.
     pub fn snapshots(&self) -> Snapshots {
-        self.app.cluster.snapshots()
+        self.app.snapshots()
     }
 
     /// Ends watches, lets other requests finish, and closes the listener.

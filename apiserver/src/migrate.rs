@@ -1,4 +1,4 @@
-//! Converts what earlier releases stored, at each start of a server.
+//! Converts what earlier releases and restores have stored, at each start of a server.
 //!
 //! Invariant: a migration is idempotent, and writes only what 0.3.0 understands. So several servers may run it at once,
 //! also during a rolling upgrade, a rollback need not undo it, and a restored snapshot is converted again.
@@ -12,7 +12,12 @@ use api::{
 use kinds::{built_in::core::pod::TOKEN_TTL_RANGE, catalog::built_in, status::Status};
 use utils::Backoff;
 
-use crate::{app::App, authn::signing_keys::SigningKeys, cluster::bootstrap, util::clock};
+use crate::{
+    app::App,
+    authn::signing_keys::SigningKeys,
+    cluster::{bootstrap, carry_over},
+    util::clock,
+};
 
 const MIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A failure can last, as when the store is full.
@@ -22,7 +27,8 @@ const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 pub async fn run_once(app: &App) -> Result<(), Status> {
     let recorded = record_first_signing_key(&app.authn.signing_keys).await;
     let redirected = redirect_nginx_classes_to_https(app).await;
-    recorded.and(redirected)
+    let renewed = carry_over::renew_token_secrets(app).await;
+    recorded.and(redirected).and(renewed)
 }
 
 /// Retries [`run_once`] until it succeeds. The server serves meanwhile, so that a client can free a full store.

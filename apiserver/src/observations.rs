@@ -1,11 +1,14 @@
 //! Serves what nodes and servers have recently seen, for the doctor. See `docs/design/observations.md`.
 //!
 //! Invariant: a user gets only the namespaces in which they may list pods and read their logs. Disks name
-//! the claims of all namespaces, so they need the right to read the kubelets' stats.
+//! the claims of all namespaces, so they need the right to read the kubelets' stats. Text that may have come
+//! from a Secret needs the right to read the namespace's Secrets.
 
 pub mod denial_log;
 mod denied_requests;
 mod node_reports;
+mod public_text;
+mod redaction;
 mod store_breakdown;
 
 use std::collections::BTreeSet;
@@ -89,6 +92,7 @@ pub async fn respond(app: &App, identity: &Identity, query: &Query) -> Result<Re
             observations.traffic.push(traffic);
         }
     }
+    redaction::apply(app, identity, &mut observations).await?;
     response::message(StatusCode::OK, &observations)
 }
 

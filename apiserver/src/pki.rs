@@ -33,38 +33,48 @@ use crate::{
     request::user::{Identity, MASTERS, NODES},
     util::{
         self,
-        data_dir::{JOIN_TOKEN, SERVER_TOKEN, create_dir, read, write, write_if_changed},
+        data_dir::{SERVER_TOKEN, create_dir, read, shared_path, write},
     },
 };
 
 mod authority;
 mod cluster_keys;
+mod credential_rotation;
 mod csr;
 mod derived;
 mod describe;
 mod external;
 mod front_proxy;
+mod join_secret;
 mod leaf;
 mod shared_serial;
 pub mod tls_configs;
+pub mod token_files;
+mod token_state;
 pub mod trust_file;
 mod trust_state;
 
 pub use cluster_keys::{KeyError, check_against_store, check_keys, generate_missing_keys, missing_keys};
+pub use credential_rotation::CredentialRotation;
 pub use csr::{ParsedCsr, Signer, SigningOptions};
 pub use describe::fingerprint;
 pub use front_proxy::FRONT_PROXY_CLIENT;
+pub use join_secret::{JoinSecret, NEVER, snapshot_passphrase};
+pub use token_state::{Replacement, TokenState};
 pub use trust_state::TrustState;
 
 use authority::LoadedCa;
 use leaf::{Profile, load_or_issue_leaf, validity_of};
+use token_files::{GivenSecrets, JoinSecrets};
 
 /// What a server writes into `<data-dir>/tls`.
-pub const TLS_FILES: [&str; 14] = [
+pub const TLS_FILES: [&str; 22] = [
     "ca.crt",
     "ca.key",
     "service-account.key",
     "encryption.key",
+    "encryption.staged",
+    "encryption.former",
     "trust.json",
     "settings",
     "server.crt",
@@ -75,6 +85,12 @@ pub const TLS_FILES: [&str; 14] = [
     "apiserver-node-client.key",
     "etcd-client.crt",
     "etcd-client.key",
+    "token",
+    "token.key",
+    "server-token",
+    "server-token.key",
+    "snapshot-tokens.json",
+    "kubeconfig.yaml",
 ];
 
 /// The ALPN protocol of Raft connections, which routes them straight to the Raft thread.
@@ -115,11 +131,7 @@ pub struct Pki {
     pub kubelet_client: Leaf,
     /// The first service account signing key. Later ones are in the store.
     pub service_account_key: Arc<TokenKey>,
-    pub join_token: JoinToken,
-    /// Whether `--token` set it, which disables rotation.
-    pub token_from_flag: bool,
-    /// Distinct from the agent token, because a joining server receives every key.
-    pub server_token: JoinToken,
+    pub join_secrets: JoinSecrets,
     pub kubeconfig: PathBuf,
 }
 
@@ -132,8 +144,7 @@ pub struct PkiInputs<'a> {
     pub sans: BTreeSet<String>,
     /// The server URL in the kubeconfig.
     pub url: String,
-    /// The value of `--token`.
-    pub token: Option<&'a str>,
+    pub secrets: GivenSecrets<'a>,
     /// Seconds since the epoch.
     pub now: i64,
 }
@@ -151,19 +162,6 @@ pub struct NodeCertificates {
 pub struct Leaf {
     pub certificate: String,
     pub key: String,
-}
-
-/// `m8s1.<sha256 of the CA's DER>.<secret>`
-#[derive(Clone, PartialEq, Eq)]
-pub struct JoinToken {
-    pub ca_hash: String,
-    pub secret: String,
-}
-
-impl std::fmt::Display for JoinToken {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "m8s1.{}.{}", self.ca_hash, self.secret)
-    }
 }
 
 /// Signs and verifies service-account tokens with ES256.
@@ -233,15 +231,11 @@ impl Pki {
         // The server does not use this certificate. It is written to disk for `etcdctl`.
         let etcd_client = leaf("etcd-client", Profile::client("minik8s-etcd-client"))?;
         let service_account_key = Arc::new(token_key(&tls_dir)?);
-        let server_token = token(inputs.data_dir, SERVER_TOKEN, &ca, state.former(), None)?;
-        let join_token = token(inputs.data_dir, JOIN_TOKEN, &ca, state.former(), inputs.token)?;
-        if join_token.secret == server_token.secret {
-            return Err(server_token_misuse_error());
-        }
+        let join_secrets = JoinSecrets::load(inputs.data_dir, &ca, &state, &inputs.secrets, inputs.now)?;
 
-        let kubeconfig = inputs.data_dir.join("kubeconfig.yaml");
+        let kubeconfig = utils::KeyFile::new(inputs.data_dir, "kubeconfig.yaml");
         let first_ca = state.authorities.as_ref().map_or(&ca_pem, |authorities| &authorities.first);
-        write_if_changed(&kubeconfig, kubeconfig_text(inputs, first_ca, &ca_pem, &admin).as_bytes())?;
+        save_kubeconfig(&kubeconfig, &kubeconfig_text(inputs, first_ca, &ca_pem, &admin))?;
         Ok(Self {
             client_ca_pem: ca_pem.clone(),
             ca_pem,
@@ -252,10 +246,8 @@ impl Pki {
             server,
             kubelet_client,
             service_account_key,
-            join_token,
-            token_from_flag: inputs.token.is_some(),
-            server_token,
-            kubeconfig,
+            join_secrets,
+            kubeconfig: kubeconfig.path(),
         })
     }
 
@@ -273,16 +265,12 @@ impl Pki {
     fn listener_config(&self, client_auth: ClientAuthMode) -> Result<rustls::ServerConfig, Error> {
         let tls_error = |e: &dyn std::fmt::Display| Error::Tls { problem: e.to_string() };
         let provider = Arc::new(utils::tls::provider());
-        let mut roots = rustls::RootCertStore::empty();
-        for ca in self.trusted() {
-            roots.add(ca.der.clone()).map_err(|e| tls_error(&e))?;
-        }
-        let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+        let cas = self.trusted().map(|ca| ca.der.clone()).collect();
+        let verifier = tls_verify::ClientVerifier::new(cas, Vec::new()).map_err(|e| tls_error(&e))?;
         let verifier = match client_auth {
-            ClientAuthMode::Optional => verifier.allow_unauthenticated(),
+            ClientAuthMode::Optional => verifier.optional(),
             ClientAuthMode::Required => verifier,
         };
-        let verifier = verifier.build().map_err(|e| tls_error(&e))?;
         // The cross-certificates are for clients that know only an earlier CA, such as long-running pods.
         let chain = [&self.server.certificate].into_iter().chain(&self.ca.stored.cross_certificates);
         let chain = chain.map(|pem| parse_certificate(pem)).collect::<Result<_, _>>().map_err(|e| tls_error(&e))?;
@@ -290,7 +278,7 @@ impl Pki {
         rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|e| tls_error(&e))?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(Arc::new(verifier))
             .with_single_cert(chain, key)
             .map_err(|e| tls_error(&e))
     }
@@ -362,11 +350,6 @@ impl Pki {
             serving: sign(profile(sans, ExtendedKeyUsagePurpose::ServerAuth).params(now)?, &self.ca.kubelet.issuer)?,
         })
     }
-
-    /// Derives the permanent join token from the stored nonce of a token rotation.
-    pub fn rotated(&self, rotation: &str) -> JoinToken {
-        JoinToken { ca_hash: self.join_token.ca_hash.clone(), secret: self.ca.derived.token_secret(rotation) }
-    }
 }
 
 fn node_user(node: &str) -> String {
@@ -422,39 +405,9 @@ pub fn token_key(tls_dir: &Path) -> Result<TokenKey, Error> {
     TokenKey::from_pem(&pem).map_err(|problem| Error::Damaged { path, problem })
 }
 
-/// Returns the requested token, else the one on disk, else a new one, and writes it.
-fn token(
-    data_dir: &Path,
-    file: &str,
-    ca: &LoadedCa,
-    former_cas: &[String],
-    flag_value: Option<&str>,
-) -> Result<JoinToken, Error> {
-    let (path, ca_hash) = (&data_dir.join(file), hex::encode(Sha256::digest(&ca.der)));
-    let on_disk = read(path)?;
-    let secret = match (flag_value, on_disk) {
-        (Some(flag_value), _) => parse_token_flag(flag_value, &ca_hash, former_cas)?,
-        (None, Some(text)) => match text.trim().split('.').collect::<Vec<_>>()[..] {
-            // A CA rotation replaces the secret too, or the old server token would fetch the new CA's key.
-            ["m8s1", hash, _] if former_cas.iter().any(|former| former == hash) => ca.derived.token_secret(file),
-            ["m8s1", _, secret] if !secret.is_empty() => secret.to_owned(),
-            _ => return Err(Error::Damaged { path: path.to_owned(), problem: "the file contains no token".into() }),
-        },
-        (None, None) => hex::encode(util::random::bytes::<16>()),
-    };
-    let token = JoinToken { ca_hash, secret };
-    write_if_changed(path, format!("{token}\n").as_bytes())?;
-    Ok(token)
-}
-
 /// Compares secrets by digest, so that timing reveals nothing.
 pub fn same_secret(presented: &str, expected: &str) -> bool {
     Sha256::digest(presented.as_bytes()) == Sha256::digest(expected.as_bytes())
-}
-
-/// Writes the agent token file, which `minik8s token` reads.
-pub fn write_token(data_dir: &Path, token: &JoinToken) -> Result<(), Error> {
-    write_if_changed(&data_dir.join(JOIN_TOKEN), format!("{token}\n").as_bytes())
 }
 
 /// Validates the `--token` of a server started without `--join` against the existing data directory. Writes nothing.
@@ -466,7 +419,7 @@ pub fn check_token(data_dir: &Path, flag_value: &str) -> Result<(), Error> {
         .map_err(|problem| Error::Damaged { path, problem })?;
     let ca_hash = ca.map(|der| hex::encode(Sha256::digest(&der))).unwrap_or_default();
     let secret = parse_token_flag(flag_value, &ca_hash, &trust_file::former_ca_hashes(data_dir)?)?;
-    let server_token = read(&data_dir.join(SERVER_TOKEN))?.unwrap_or_default();
+    let server_token = read(&shared_path(data_dir, SERVER_TOKEN))?.unwrap_or_default();
     if server_token.trim().rsplit('.').next() == Some(secret.as_str()) {
         return Err(server_token_misuse_error());
     }
@@ -489,6 +442,13 @@ fn parse_token_flag(flag_value: &str, ca_hash: &str, former_cas: &[String]) -> R
             return Err(reject(
                 "belongs to another cluster: to add this server to that cluster, add --join https://HOST:6443 with the \
                  address of one of its servers; otherwise omit --token",
+            ));
+        }
+        ["m8s1", _, _, _, _] => return Err(server_token_misuse_error()),
+        ["m8s1", _, _, _] => {
+            return Err(reject(
+                "is a token to join with. Without --join, --token sets the agents' permanent token: give a secret of \
+                 your own, or omit --token",
             ));
         }
         _ => return Err(reject("must be a secret without dots, or a whole m8s1.<hash>.<secret> token")),
@@ -528,6 +488,18 @@ fn parse_certificate(pem: &str) -> Result<CertificateDer<'static>, String> {
     CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|e| e.to_string())
 }
 
+/// An unchanged file that cannot be moved into the key directory, as on a full disk, does not stop the server.
+fn save_kubeconfig(file: &utils::KeyFile, text: &str) -> Result<(), Error> {
+    let path = file.path();
+    if !std::fs::read(&path).is_ok_and(|old| old == text.as_bytes()) {
+        return file.write(text).map_err(|source| Error::File { action: "write", path, source });
+    }
+    if let Err(error) = file.adopt() {
+        tracing::warn!(%error, "failed to move {} into the key directory", path.display());
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use std::{fs, os::unix::fs::PermissionsExt};
@@ -540,7 +512,8 @@ mod tests {
 
     pub fn inputs<'a>(dir: &'a Path, sans: &[&str], token: Option<&'a str>, now: i64) -> PkiInputs<'a> {
         let sans = sans.iter().map(|s| (*s).to_owned()).collect();
-        PkiInputs { cluster_name: "minik8s", data_dir: dir, sans, url: "https://127.0.0.1:6443".into(), token, now }
+        let secrets = GivenSecrets { token, ..GivenSecrets::default() };
+        PkiInputs { cluster_name: "minik8s", data_dir: dir, sans, url: "https://127.0.0.1:6443".into(), secrets, now }
     }
 
     #[test]
@@ -564,7 +537,7 @@ mod tests {
         let second = Pki::load(&inputs(dir.path(), &["localhost", "127.0.0.1"], None, NOW + 100)).unwrap();
         assert_eq!(first.ca_pem, second.ca_pem);
         assert_eq!(first.server.certificate, second.server.certificate);
-        assert!(first.join_token == second.join_token);
+        assert!(first.join_secrets.agent == second.join_secrets.agent);
         assert!(second.service_account_key.verify(b"x", &first.service_account_key.sign(b"x")));
         assert!(!second.service_account_key.verify(b"y", &first.service_account_key.sign(b"x")));
         first.server_config().unwrap();
@@ -643,18 +616,22 @@ mod tests {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let load = |index: usize| Pki::load(&inputs(dirs[index].path(), &["a"], None, NOW)).unwrap();
         let old = load(0);
-        fs::copy(dirs[0].path().join(SERVER_TOKEN), dirs[1].path().join(SERVER_TOKEN)).unwrap();
+        fs::copy(shared_path(dirs[0].path(), SERVER_TOKEN), dirs[1].path().join(SERVER_TOKEN)).unwrap();
         let mut state = old.begin_rotation(NOW).unwrap();
         state.advance();
         for dir in &dirs {
             trust_file::update(dir.path(), &state).unwrap();
         }
         let (new, peer) = (load(0), load(1));
-        assert!(new.server_token == peer.server_token);
-        assert_ne!(new.server_token.secret, old.server_token.secret);
-        assert_ne!(new.join_token.secret, old.join_token.secret);
+        assert!(new.join_secrets.server == peer.join_secrets.server);
+        assert_ne!(new.join_secrets.server.secret, old.join_secrets.server.secret);
+        assert_ne!(new.join_secrets.agent.secret, old.join_secrets.agent.secret);
+        assert!(new.join_secrets.agent.is_seed && new.join_secrets.server.is_seed);
+        let former_passphrase = snapshot_passphrase(&old.join_secrets.server.encode());
+        assert_eq!(token_files::snapshot_tokens(dirs[0].path()).unwrap().open[1], former_passphrase);
         assert_ne!(new.server.certificate, old.server.certificate);
-        assert!(check_token(dirs[0].path(), &old.join_token.to_string()).is_ok(), "a configured --token still starts");
+        let old_token = format!("m8s1.{}.open-sesame", old.join_secrets.agent.ca_hash);
+        assert!(check_token(dirs[0].path(), &old_token).is_ok(), "a configured --token still starts");
 
         // As after a crash between the writes of the key and the certificate.
         let ca_file = dirs[0].path().join("tls/ca.crt");
@@ -666,9 +643,9 @@ mod tests {
     #[test]
     fn validates_token_flag() {
         let dir = tempfile::tempdir().unwrap();
-        let first = Pki::load(&inputs(dir.path(), &[], Some("open-sesame"), NOW)).unwrap().join_token;
+        let first = Pki::load(&inputs(dir.path(), &[], Some("open-sesame"), NOW)).unwrap().join_secrets.agent;
         assert_eq!(first.secret, "open-sesame");
-        let full_token = first.to_string();
+        let full_token = first.encode();
         assert!(Pki::load(&inputs(dir.path(), &[], Some(&full_token), NOW)).is_ok());
         for bad in ["short", "m8s1.00.open-sesame", "a.b"] {
             let error = Pki::load(&inputs(dir.path(), &[], Some(bad), NOW)).err().unwrap();

@@ -28,6 +28,7 @@ use tokio_rustls::{LazyConfigAcceptor, StartHandshake, server::TlsStream};
 use crate::{
     app::App,
     authn::Peer,
+    cluster::{members, peers::removed_message},
     endpoints::filters,
     error::Error,
     flowcontrol::{
@@ -204,6 +205,9 @@ impl Accepted {
         let Some(stream) = self.handshake_step(timeout_at(deadline, stream)).await else { return };
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let revocation = certificate.and_then(|der| app.trust.sessions.admit(der));
+        // A server that was down when it was removed must still learn that.
+        let revoked = certificate.filter(|_| revocation.is_none()).and_then(|der| Identity::from_certificate(der));
+        let is_revoked_server = revoked.is_some_and(|identity| identity.user == pki::SERVER_CLIENT_USER);
         // A revoked certificate counts as none, so that its requests are audited and get a 401.
         let certificate = certificate.filter(|_| revocation.is_some());
         if let Some(der) = certificate.filter(|_| app.lifecycle.is_ready()) {
@@ -211,7 +215,7 @@ impl Accepted {
         }
         let peer = Peer::Tls(certificate.and_then(|der| Identity::from_certificate(der)).map(Arc::new));
         let is_raft = stream.get_ref().1.alpn_protocol() == Some(pki::RAFT_ALPN);
-        if is_raft && !matches!(&peer, Peer::Tls(Some(identity)) if identity.in_group(MASTERS)) {
+        if is_raft && !is_revoked_server && !matches!(&peer, Peer::Tls(Some(identity)) if identity.in_group(MASTERS)) {
             return tracing::debug!(%address, "rejected a Raft connection from a client that is not a server");
         }
         match &peer {
@@ -228,12 +232,13 @@ impl Accepted {
                 app.metrics.client_certificates.count(not_after, clock::seconds());
             }
             async move {
-                let reply = match is_raft && request.uri().path() != paths::RAFT {
-                    true => response::failure(&Status::bad_request("this connection only accepts Raft messages")),
-                    false => {
-                        request.extensions_mut().insert(ClientAddress(address.ip()));
-                        filters::handle(app, peer, request).await
-                    }
+                let reply = if is_revoked_server && members::is_from_former_member(&app.cluster, request.headers()) {
+                    response::failure(&Status::gone(removed_message()))
+                } else if is_raft && request.uri().path() != paths::RAFT {
+                    response::failure(&Status::bad_request("this connection only accepts Raft messages"))
+                } else {
+                    request.extensions_mut().insert(ClientAddress(address.ip()));
+                    filters::handle(app, peer, request).await
                 };
                 drop(guard);
                 reply

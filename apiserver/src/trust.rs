@@ -1,14 +1,18 @@
 //! Certificate revocation and CA rotation. Both change one record in the store, the [`TrustState`].
 //!
-//! - `revocation`, `rotation`: the handlers that change it
+//! - `revocation`, `machines`, `rotation`, `credentials`: the handlers that change it
 //! - `server::cert_rotation` applies it to this server, and `publish` to API objects
 //! - `confirmations`: which servers and nodes have applied it
 //! - `inventory`: the known client certificates
+//! - `key_revocation`: ends the streams of revoked ServiceAccount tokens
 //!
 //! Invariant: a rotation takes a step only after every server has confirmed the previous one.
 
 pub mod confirmations;
+pub mod credentials;
 pub mod inventory;
+pub mod key_revocation;
+pub mod machines;
 pub mod publish;
 pub mod revocation;
 pub mod rotation;
@@ -21,12 +25,13 @@ use tls_verify::clients::ClientSessions;
 use tokio::sync::watch;
 
 use crate::{
+    error::store_failure,
     pki::{Pki, TrustState},
     storage::{Storage, encryption::EncryptedStore, keys},
 };
 
 /// The associated data of the wrapped record.
-const RECORD_NAME: &str = "trust state";
+pub const RECORD_NAME: &str = "trust state";
 /// Applying a state writes a dozen small files.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -60,11 +65,37 @@ impl Trust {
     }
 }
 
+/// Follows what this server has applied, without keeping the server alive.
+#[derive(Clone)]
+pub struct Applied {
+    store: Arc<EncryptedStore>,
+    pki: watch::Receiver<Arc<Pki>>,
+}
+
+impl Applied {
+    pub fn new(trust: &Trust, store: Arc<EncryptedStore>) -> Applied {
+        Applied { store, pki: trust.pki.subscribe() }
+    }
+
+    pub fn pki(&self) -> Arc<Pki> {
+        self.pki.borrow().clone()
+    }
+
+    /// Waits until this server's files are at least as new as the state that its replica has now.
+    pub async fn catch_up(&self) -> Result<(), Status> {
+        let (state, _) = stored(&self.store)?;
+        let mut pki = self.pki.clone();
+        let applied = pki.wait_for(|pki| pki.state.version > state.version || pki.state == state);
+        let is_applied = tokio::time::timeout(APPLY_TIMEOUT, applied).await.is_ok_and(|result| result.is_ok());
+        if is_applied { Ok(()) } else { Err(not_applied()) }
+    }
+}
+
 /// Reads the state and its revision from the local replica.
 pub fn stored(store: &EncryptedStore) -> Result<(TrustState, Revision), Status> {
-    let snapshot = store.snapshot();
-    let Some(kv) = snapshot.get(keys::TRUST_STATE.as_bytes())? else { return Ok((TrustState::default(), 0)) };
-    let json = store.unwrap_secret(RECORD_NAME, &String::from_utf8_lossy(&kv.value))?;
+    let snapshot = store.raw().snapshot();
+    let Some(kv) = snapshot.get(keys::TRUST_STATE.as_bytes()) else { return Ok((TrustState::default(), 0)) };
+    let json = store.unwrap_secret(&snapshot, RECORD_NAME, &String::from_utf8_lossy(&kv.value))?;
     let unreadable = |_| Status::internal(format!("{} was written by a later version", keys::TRUST_STATE));
     Ok((serde_json::from_slice(&json).map_err(unreadable)?, kv.mod_revision))
 }
@@ -82,19 +113,43 @@ pub async fn settled(trust: &Trust, storage: &Storage) -> Result<(Arc<Pki>, Revi
             return Ok((pki, revision));
         }
         if tokio::time::timeout(APPLY_TIMEOUT, applied.changed()).await.is_err() {
-            let message = "this server has not applied the latest certificate changes; see its log";
-            return Err(Status::service_unavailable(message).retry_after(1));
+            return Err(not_applied());
         }
     }
 }
 
 /// Stores `state` as the next version, along with `ops`, if the record is still at `revision`.
-async fn commit(storage: &Storage, mut state: TrustState, revision: Revision, mut ops: Vec<Op>) -> Result<(), Status> {
+pub async fn commit(storage: &Storage, state: TrustState, revision: Revision, ops: Vec<Op>) -> Result<(), Status> {
+    let txn = next_version(&storage.store, state, revision, Txn { then: ops, ..Txn::default() })?;
+    let result = storage.store.txn(txn).await.map_err(|error| storage.failure(error))?;
+    if result.succeeded { Ok(()) } else { Err(conflict()) }
+}
+
+/// Stores `state` as the next version in `txn`. Returns false if the record is no longer at `revision`, or another
+/// condition fails.
+pub async fn try_commit(
+    store: &EncryptedStore,
+    state: TrustState,
+    revision: Revision,
+    txn: Txn,
+) -> Result<bool, Status> {
+    let txn = next_version(store, state, revision, txn)?;
+    store.txn(txn).await.map(|result| result.succeeded).map_err(store_failure)
+}
+
+fn next_version(
+    store: &EncryptedStore,
+    mut state: TrustState,
+    revision: Revision,
+    mut txn: Txn,
+) -> Result<Txn, Status> {
     state.version += 1;
-    let value = storage.store.wrap(RECORD_NAME, &serde_json::to_vec(&state).map_err(Status::internal)?)?;
-    ops.push(Op::Put { key: keys::TRUST_STATE.into(), value: value.into(), lease: None });
-    ops.push(delete_prefix(keys::TRUST_CONFIRMATIONS));
-    if write_if_current(storage, revision, ops).await? { Ok(()) } else { Err(conflict()) }
+    let record = store.wrap_record(RECORD_NAME, &serde_json::to_vec(&state).map_err(Status::internal)?)?;
+    txn.compare.extend(record.guard);
+    txn.compare.push(Compare::ModRevision { key: keys::TRUST_STATE.into(), equals: revision });
+    txn.then.push(Op::Put { key: keys::TRUST_STATE.into(), value: record.value, lease: None });
+    txn.then.push(delete_prefix(keys::TRUST_CONFIRMATIONS));
+    Ok(txn)
 }
 
 /// Returns false if the state is no longer at `revision`.
@@ -102,6 +157,11 @@ async fn write_if_current(storage: &Storage, revision: Revision, then: Vec<Op>) 
     let compare = vec![Compare::ModRevision { key: keys::TRUST_STATE.into(), equals: revision }];
     let result = storage.store.txn(Txn { compare, then, otherwise: Vec::new() }).await;
     Ok(result.map_err(|error| storage.failure(error))?.succeeded)
+}
+
+fn not_applied() -> Status {
+    Status::service_unavailable("this server has not applied the latest certificate changes; see its log")
+        .retry_after(1)
 }
 
 fn conflict() -> Status {

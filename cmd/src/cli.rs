@@ -20,5 +20,8 @@ pub mod prompt;
 mod reference;
 pub mod service_config;
 pub mod service_inputs;
+pub mod snapshot_secrets;
 pub mod terminal;
 pub mod volumes;
+
+pub use k3s::SECRET_FLAGS;

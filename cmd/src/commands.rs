@@ -20,6 +20,7 @@ pub mod install;
 pub mod kubeconfig;
 pub mod pods;
 pub mod remove;
+pub mod rotate_credentials;
 pub mod server;
 pub mod settings;
 pub mod signing;

@@ -149,15 +149,16 @@ fn run(mut command: Command) -> anyhow::Result<ExitCode> {
         Command::Console(flags) => with_runtime(commands::console::run(flags)),
         Command::Settings(flags) => return with_runtime(commands::settings::run(flags)),
         Command::Drain(flags) => with_runtime(commands::drain::run(flags)),
-        Command::Remove { server, member, if_absent, output } => {
-            with_runtime(commands::remove::run(server, member, if_absent, output))
-        }
+        Command::Remove(flags) => with_runtime(commands::remove::run(flags)),
         Command::Trace { server, from, to, output } => with_runtime(commands::trace::run(server, from, to, output)),
         Command::Install(flags) => with_runtime(commands::install::run(flags)),
         Command::Upgrade(flags) => with_runtime(commands::upgrade::run(flags)),
         Command::Stop { cluster } => with_runtime(commands::stop::run(cluster)),
         Command::Uninstall(flags) => with_runtime(commands::uninstall::run(flags)),
-        Command::Kubeconfig(flags) => commands::kubeconfig::run(&flags),
+        Command::Kubeconfig(flags) if flags.user.is_none() && flags.action.is_none() => {
+            commands::kubeconfig::run_for_admin(&flags)
+        }
+        Command::Kubeconfig(flags) => with_runtime(commands::kubeconfig::run_for_user(flags)),
         Command::Token(flags::Token { cluster, action: None }) => info::token(&cluster.data_dir()),
         Command::Token(flags::Token { action: Some(action), .. }) => with_runtime(token::run(action)),
         Command::Image(flags) => with_runtime(image::run(flags)),
@@ -172,6 +173,7 @@ fn run(mut command: Command) -> anyhow::Result<ExitCode> {
         Command::Encryption { action } => with_runtime(encryption::run(action)),
         Command::Certificate { action } => with_runtime(commands::certificate::run(action)),
         Command::Signing { action } => with_runtime(signing::run(action)),
+        Command::RotateCredentials(flags) => with_runtime(commands::rotate_credentials::run(flags)),
         Command::Check(flags) => with_runtime(commands::check::run(flags)),
         Command::Version { output } => info::version(output),
         Command::Completion { shell } => commands::completion::print_script(shell),

@@ -8,6 +8,8 @@
 //! - A Job is one attempt, and is created only after every earlier pod of the HelmChart has finished.
 //! - The ServiceAccount, its binding and the input Secret are deleted when their Job has finished.
 //! - A Job gets no input from a user with fewer rights. The API server's admission protects or annotates the inputs.
+//! - No credential is in a Job's spec. If a Job reads one, or any values, Helm's output is only in its log, which the
+//!   API server shows only to users who may read the namespace's Secrets.
 
 mod access;
 mod command;
@@ -15,6 +17,7 @@ pub(crate) mod controller;
 mod crds;
 mod job;
 mod release;
+mod repository;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -22,7 +25,7 @@ mod tests;
 use std::{sync::Arc, time::Duration};
 
 use api::{
-    json::{int, non_empty_str},
+    json::{int, member, non_empty_str},
     pod::is_terminal_phase,
 };
 use client::{DeleteOptions, Key, Propagation, object};
@@ -34,13 +37,14 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use kinds::policy::helm_chart::FINALIZER;
+use kinds::policy::helm_chart::{FINALIZER, Source, references};
 use serde_json::{Value, json};
 
 use self::{
     command::{Command, Sources},
     crds::HelmChart,
     job::JobState,
+    repository::has_credentials,
     status::State,
 };
 use crate::framework::{
@@ -100,6 +104,20 @@ impl Input {
     fn failure_policy(&self) -> &str {
         let policy = |spec| non_empty_str(spec, "failurePolicy");
         policy(&self.config).or(policy(&self.chart.spec)).unwrap_or("reinstall")
+    }
+
+    /// Whether Helm's output may quote a Secret or a password. No masking would find every encoding of one. Values
+    /// count, because the role `view` reads pods and events, but no HelmCharts.
+    fn has_secrets(&self) -> bool {
+        let spec = &self.chart.spec;
+        let has_values = |spec: &Value| {
+            non_empty_str(spec, "valuesContent").is_some()
+                || ["values", "set"].into_iter().any(|field| !member(spec, field).is_null())
+        };
+        has_values(spec)
+            || has_values(&self.config)
+            || references(spec, &self.config).iter().any(|source| matches!(source, Source::Secret(_)))
+            || ["repo", "chart"].into_iter().filter_map(|field| non_empty_str(spec, field)).any(has_credentials)
     }
 
     /// Returns whether a Job was created from the current inputs. A new default image does not rerun a completed Job,

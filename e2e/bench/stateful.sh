@@ -95,8 +95,8 @@ server_restored() {
   in_ns "$bin" snapshot save --data-dir "$dir/data" "$dir/snapshot" >/dev/null 2>&1
   k delete pod db-0 >/dev/null; goes_on db
   while [ -e "$dir/snapshot" ]; do databases; sleep 0.1; done >"$dir/databases" & counter=$!
-  kill_9 "$server"; rm -r "$dir/data"
-  in_ns "$bin" snapshot restore --data-dir "$dir/data" "$dir/snapshot" >/dev/null 2>&1; server_up
+  kill_9 "$server"; cp "$dir/data/server-token" "$dir/kept-token"; rm -r "$dir/data"
+  in_ns "$bin" snapshot restore --data-dir "$dir/data" --token-file "$dir/kept-token" "$dir/snapshot" >/dev/null 2>&1; server_up
   is pod/db-0 .metadata.uid "$uid"; soon k exec db-0 -- pg_isready -h /tmp
   all_ready; goes_on db; rm "$dir/snapshot"; wait $counter
   most=$(sort -n "$dir/databases" | tail -n 1); echo "$most at once on the volume,"

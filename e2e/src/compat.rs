@@ -13,7 +13,7 @@ pub mod volume;
 pub const COMMIT: &str = "commit.txt";
 /// The data directory of a server that was killed.
 pub const DATA_DIR_ARCHIVE: &str = "data-dir.tar.gz";
-/// A snapshot of that server.
+/// A snapshot of that server, in clear.
 pub const SNAPSHOT: &str = "snapshot.gz";
 /// The same snapshot, encrypted with the passphrase in [`PASSPHRASE_FILE`].
 pub const ENCRYPTED_SNAPSHOT: &str = "snapshot.encrypted";

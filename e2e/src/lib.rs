@@ -2,7 +2,8 @@
 //!
 //! - [`host`], [`registry`], [`tools`], [`mod@wait`], [`policies`]: from the crate `harness`
 //! - [`machine`]: a machine on which `minik8s install` is safe to run
-//! - [`images`]: images built locally from Debian packages
+//! - [`dev_machine`]: a machine for development clusters
+//! - [`images`], [`helm`]: images built locally, and a chart with its repository
 //! - [`api`], [`netns_runtime`]: HTTP requests from a test host
 //! - [`cluster`]: a server, agents and kubectl
 //! - [`servers`]: further servers of a cluster
@@ -16,6 +17,8 @@
 pub mod api;
 pub mod compat;
 pub mod control_plane;
+pub mod dev_machine;
+pub mod helm;
 pub mod images;
 pub mod machine;
 pub mod netns_runtime;

@@ -7,6 +7,8 @@ SEED ?= $(shell .ci/seed)
 # $(call second-tier,FILTER)
 second-tier = $(NEXTEST) --profile long --ignore-default-filter --filterset '$1' $(ARGS)
 RANDOM_TESTS := binary_id(e2e::user) | test(/random_tenant|one_cluster_under_faults/) | (binary(hosts) & test(policies::))
+# They need the previous release, which `make compat` builds.
+PREVIOUS_RELEASE_TESTS := test(leaks::release_0_3_0::)
 OWN_TARGET_TESTS := $(RANDOM_TESTS) | binary_id(e2e::lifecycle) | binary_id(e2e::clients)
 
 simulate: export SIM_SEED ?= $(SEED)
@@ -44,7 +46,7 @@ lifecycle: export OPERATOR_SEED ?= $(SEED)
 lifecycle: $(REFERENCE)/etcd
 	@.ci/packages $(LIFECYCLE_PACKAGES)
 	@.ci/tools garage minio
-	$(call second-tier,binary_id(e2e::lifecycle))
+	$(call second-tier,binary_id(e2e::lifecycle) & not $(PREVIOUS_RELEASE_TESTS))
 
 # Controllers written with client-go, controller-runtime and kube-rs.
 clients:

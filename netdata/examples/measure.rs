@@ -53,6 +53,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         disabled: Default::default(),
         node_port_addresses: Default::default(),
         routed_clients: Vec::new(),
+        local_only: None,
     };
     let mut ruleset = Ruleset::default();
     let started = Instant::now();

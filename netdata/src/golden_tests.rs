@@ -62,6 +62,7 @@ impl FamilyState {
             disabled: Default::default(),
             node_port_addresses: Default::default(),
             routed_clients: Vec::new(),
+            local_only: None,
         };
         let proxy_config = ProxyConfig {
             node_name: "a".to_owned(),

@@ -132,6 +132,8 @@ pub struct Config {
     pub resolv_conf: PathBuf,
     /// In a development cluster, the addresses at which pods reach the machine.
     pub dev_host_ips: Option<Vec<IpAddr>>,
+    /// Set if other machines are not served.
+    pub local_only: Option<shared::local_only::LocalOnly>,
     /// `None` if nothing answers DNS queries while the agent restarts.
     pub dns_standby: Option<dns::standby::Program>,
     /// Contains `network/`, which survives a reboot.
@@ -216,6 +218,7 @@ impl Config {
                     disabled: Default::default(),
                     node_port_addresses,
                     routed_clients: routed_clients.filter(|range| range.family() == family).collect(),
+                    local_only: self.local_only.clone(),
                 },
             }
         };
@@ -307,7 +310,8 @@ impl Netdata {
         };
         let services = Arc::new(ServiceProxy::new(&client, settings));
         loops.spawn(Arc::clone(&services).run().boxed());
-        loops.spawn(healthz::run(Arc::clone(&services), config.node_ips, namespaces).boxed());
+        let health_ips = if config.local_only.is_some() { Dual::from(Family::V4.loopback()) } else { config.node_ips };
+        loops.spawn(healthz::run(Arc::clone(&services), health_ips, namespaces).boxed());
         loops.spawn(
             status::disabled::report(client.clone(), config.node_name.clone(), services.watch_applied()).boxed(),
         );

@@ -188,6 +188,7 @@ impl PodNetworkController {
         loop {
             changes.skip();
             let wireguard_scope = self.wireguard_scope();
+            let rotation = self.credential_rotation();
             let synced = self.sync(&mut route_syncers, &mut interface, scope).await;
             self.health.record(NetworkComponent::Routes, &synced);
             let failed = synced.is_err();
@@ -213,9 +214,11 @@ impl PodNetworkController {
                         while link_events.try_recv().is_ok() {}
                         break SyncScope::Full;
                     }
-                    Some(_) = namespace_changes.next() => if self.wireguard_scope() != wireguard_scope {
-                        break SyncScope::NodesOnly;
-                    },
+                    Some(_) = namespace_changes.next() => {
+                        if self.wireguard_scope() != wireguard_scope || self.credential_rotation() != rotation {
+                            break SyncScope::NodesOnly;
+                        }
+                    }
                     Ok(()) = node_ips.changed() => break SyncScope::NodesOnly,
                     Some(()) = table_deletions.recv() => break SyncScope::Full,
                     () = &mut encryption_retry, if encryption_failed => break SyncScope::Full,
@@ -254,7 +257,13 @@ impl PodNetworkController {
             local.select(other_nodes.clone(), self.config.cluster_cidr, |claims| self.verifier.set_claims(claims));
         let proofs = check_overdue(&selection.node_ips);
         self.verifier.set_node_addresses(other_nodes.clone().flat_map(|node| node_addresses::all(node)).collect());
+        let has_new_key = self.credential_rotation().map_or(Ok(false), |rotation| interface.follow_rotation(&rotation));
         let wireguard = interface.sync(&self.links, self.wireguard_link(network), selection).await;
+        // No traffic passes until the other nodes know the new key, so it is published before anything else is done.
+        results.push(match has_new_key {
+            Ok(true) => self.report_wireguard(wireguard.clone()).await,
+            result => result.map(drop),
+        });
         let link = if self.config.wireguard { Ok(()) } else { wireguard.clone().map(drop) };
         self.encryption_failed.store(link.is_err(), Ordering::Relaxed);
         self.health.record(NetworkComponent::Encryption, &link.and(proofs));
@@ -309,6 +318,13 @@ impl PodNetworkController {
         let mtu = self.network.borrow().unwrap_or(network).mtu;
         let mtu = if self.config.wireguard { mtu } else { wireguard_mtu(&self.config, mtu) };
         LinkConfig { gateways: network.gateways(), mtu }
+    }
+
+    /// The latest rotation of all credentials. A preloaded cache has none: without a server, a new key could not be
+    /// published.
+    fn credential_rotation(&self) -> Option<String> {
+        let namespace = self.namespaces.get("", "kube-system").filter(|_| !self.namespaces.is_preloaded())?;
+        object::annotation(&*namespace, api::well_known::CREDENTIAL_ROTATION_ANNOTATION).map(str::to_owned)
     }
 
     fn wireguard_scope(&self) -> Scope {

@@ -134,6 +134,7 @@ impl ProbeObjects {
             disabled: Default::default(),
             node_port_addresses: Default::default(),
             routed_clients: Vec::new(),
+            local_only: None,
         };
         // A minimal podCIDR suffices to test the rule types.
         let pod_cidr = range(cluster, family.bits() - 2);

@@ -9,6 +9,7 @@ pub mod healthz;
 pub mod host_firewall;
 mod http;
 pub mod index;
+pub(crate) mod local_clients;
 pub mod local_inputs;
 pub mod metrics;
 pub mod node_port_addresses;

@@ -611,6 +611,7 @@ mod tests {
                     disabled: Default::default(),
                     node_port_addresses: Default::default(),
                     routed_clients: Vec::new(),
+                    local_only: None,
                 },
             }],
             local_inputs: StateFile::new(PathBuf::new()),

@@ -525,6 +525,7 @@ impl Components {
             trusted_proxies: self.config.trusted_proxies.clone(),
             has_access_log: self.config.access_log_enabled,
             relay_ports: self.config.dev.as_ref().and_then(|dev| dev.ingress_ports),
+            local_only: self.config.dev.as_ref().and_then(|dev| dev.local_only.clone()),
         };
         Supervision { client: context.client.clone(), program: self.runtime.shim_program(), config, avoided_nodes }
     }
@@ -572,6 +573,7 @@ impl Components {
             volume_stats: Arc::new(in_place(|| VolumeStats::open(self.paths.agent_dir()))),
             history: PodHistory::open(&self.paths, self.config.pod_history),
             services: client.cache(),
+            signing_key: watch::Sender::new(None),
             node: NodeView {
                 ips: self.properties.ips.iter().map(|ip| ip.to_string()).collect(),
                 storage: self.paths.storage(),
@@ -726,6 +728,7 @@ impl Components {
         if let Some(history) = context.history.clone() {
             tasks.spawn(history.run(Arc::clone(pods), Arc::clone(&context.runtime)).boxed());
         }
+        tasks.spawn(pod::token_renewal::follow_announcements(Arc::clone(context)).boxed());
         let workers = (Arc::clone(context), Arc::clone(pods), node);
         tasks.spawn(supervise(
             client,

@@ -7,7 +7,7 @@ use host::{paths::Paths, shutdown::NodeShutdown, util::keyed_mutex::KeyedMutex};
 use image::CredentialProviders;
 use runtime::sysctl::AllowedSysctls;
 use shared::views::service::Service;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use crate::{
     backend::{ContainerRuntime, PodNetwork},
@@ -37,6 +37,8 @@ pub struct Context {
     /// `None` if it is turned off.
     pub history: Option<Arc<PodHistory>>,
     pub services: Arc<Cache<Service>>,
+    /// The ID of the key that signs ServiceAccount tokens, if the servers have announced one.
+    pub signing_key: watch::Sender<Option<String>>,
     pub node: NodeView,
     pub node_memory_bytes: i64,
     pub dns: ClusterDns,

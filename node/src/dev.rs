@@ -4,6 +4,7 @@ use std::{env, net::IpAddr};
 
 use netdata::Dual;
 use serde::{Deserialize, Serialize};
+use shared::local_only::LocalOnly;
 
 pub use host::paths::{HostMount, find_mount};
 
@@ -17,6 +18,8 @@ pub struct Settings {
     /// The machine's ports that lead to 80 and 443.
     pub ingress_ports: Option<[u16; 2]>,
     pub mounts: Vec<HostMount>,
+    /// Set for the node that is in the machine's network.
+    pub local_only: Option<LocalOnly>,
 }
 
 impl Settings {

@@ -39,7 +39,7 @@ use crate::{
     agent::supervise,
     dir_lock,
     eviction::Pressure,
-    network,
+    key_files, network,
     registration::{
         bootstrap,
         credentials::JoinedNode,
@@ -86,6 +86,7 @@ impl Hollow {
         let taints = config.taints.iter().map(|t| labels::parse_taint(t)).collect::<Result<Vec<_>, _>>()?;
         let dir = Paths::hollow(&config.data_dir);
         let lock = dir_lock::lock(&dir)?;
+        host::util::blocking::in_place(|| key_files::adopt_all(&config.data_dir));
         let servers = bootstrap::servers(&config, &dir)?;
         let node_name = hollow::name(&agent_name, 0);
         let joined = JoinedNode::join(&config, &servers, &node_name, UNROUTABLE_IP, dir).await?;

@@ -39,6 +39,7 @@ mod agent;
 mod config;
 mod dir_lock;
 mod error;
+pub mod key_files;
 mod migrate;
 mod plugins;
 pub mod podenv;

@@ -25,6 +25,7 @@ use utils::with_causes;
 use crate::{
     Config, Error,
     eviction::{self, Capacity, NodeResources, Resource},
+    key_files,
     pod::checkpoint,
     preflight,
     registration::{
@@ -57,6 +58,7 @@ pub struct Outcome {
 /// Runs every migration. The caller must hold the locks on the agent's directories.
 pub fn run(config: &Config, capacity: &Capacity) -> Result<Outcome, Error> {
     let dir = Paths::new(&config.data_dir).agent_dir();
+    key_files::adopt_all(&config.data_dir);
     if let Err(error) = merge_identity_files(&dir) {
         tracing::warn!(error = with_causes(&error), "failed to migrate the node's identity");
     }

@@ -276,6 +276,7 @@ pub fn settings(
         cluster_domain: cluster.cluster_domain.clone(),
         resolv_conf: config.network.resolv_conf(),
         dev_host_ips: config.dev.as_ref().and_then(|dev| Some(dev.host_ips.or(node_ips)?.iter().collect())),
+        local_only: config.dev.as_ref().and_then(|dev| dev.local_only.clone()),
         dns_standby: None,
         data_dir: config.data_dir.clone(),
         run_dir: config.run_dir.clone(),

@@ -11,6 +11,7 @@
 //! The shell:
 //! - [`manager`]: one worker per pod; [`own_node`]: label and taint checks; `static_pods`: manifests on disk
 //! - `source_poll`: finds the pods whose ConfigMaps, Secrets or tokens are out of date
+//! - `token_renewal`: replaces all pods' tokens when the signing key changes
 //! - `worker`: observes, plans and acts through `actions`, `container_inputs`, `references`, `certificates`, `pull`,
 //!   `sandbox_check`, `hooks`, `managed_files`, `probers` and `status_manager`
 //! - `directories`: whether a running pod's files have been replaced; `stop`: stops pods without an agent
@@ -58,6 +59,7 @@ mod start_failure;
 mod state_update;
 mod status_manager;
 mod status_sync;
+pub(crate) mod token_renewal;
 mod worker;
 
 #[cfg(test)]

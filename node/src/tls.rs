@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use rustls::{
-    RootCertStore, ServerConfig,
+    ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    server::WebPkiClientVerifier,
 };
-use tls_verify::clients::ClientSessions;
+use tls_verify::{ClientVerifier, clients::ClientSessions};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::server::TlsStream;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -55,17 +54,10 @@ pub fn config(certificate: &str, key: &str, ca: &str) -> Result<ServerConfig, Tl
             .collect::<Result<_, _>>()
             .map_err(|e| invalid("a certificate", &e))
     };
-    let mut roots = RootCertStore::empty();
-    for root in certificates(ca)? {
-        roots.add(root).map_err(|e| invalid("the CA certificate", &e))?;
-    }
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|e| invalid("the key", &e))?;
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), utils::tls::provider().into())
-        .allow_unauthenticated()
-        .build();
-    let verifier = verifier.map_err(|e| invalid("the CA", &e))?;
+    let verifier = ClientVerifier::new(certificates(ca)?, Vec::new()).map_err(|e| invalid("the CA", &e))?;
     let mut config = utils::tls::server_builder()
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(Arc::new(verifier.optional()))
         .with_single_cert(certificates(certificate)?, key)
         .map_err(|e| invalid("the node's certificate", &e))?;
     // WebSocket upgrades need HTTP/1.1.

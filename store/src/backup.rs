@@ -48,7 +48,7 @@ impl SnapshotSummary {
         let mut keys = 0;
         let export = Export::read_filtered(input, |kv| {
             keys += 1;
-            kv.key == members::GENERATION || kv.key == generation::COPY
+            Export::is_lineage_key(&kv.key)
         })?;
         Ok(SnapshotSummary { keys, ..export.summary() })
     }
@@ -186,6 +186,11 @@ impl ClosedStore {
     /// Returns the keys with the whole log applied, or why they cannot be read.
     pub fn state(&self) -> Result<Snapshot, Error> {
         self.replica.as_ref().map(|replica| view(&replica.image)).map_err(Error::clone)
+    }
+
+    /// Like [`ClosedStore::state`]. Copies no key or value.
+    pub fn export(&self) -> Result<Export, Error> {
+        self.replica.as_ref().map(|replica| Export(replica.image.clone())).map_err(Error::clone)
     }
 
     /// Returns the other members, as far as they can be read.

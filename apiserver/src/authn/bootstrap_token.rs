@@ -14,7 +14,8 @@ use crate::{
 };
 
 pub const NAMESPACE: &str = "kube-system";
-const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
+pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
+pub const USER_PREFIX: &str = "system:bootstrap:";
 /// The group of every bootstrap token, and the required prefix of extra groups.
 const GROUP: &str = "system:bootstrappers";
 
@@ -56,7 +57,7 @@ impl<'a> BootstrapToken<'a> {
             groups.push(group.to_owned());
         }
         groups.push(AUTHENTICATED.to_owned());
-        Some(Identity { user: format!("system:bootstrap:{}", self.id), groups, ..Identity::default() })
+        Some(Identity { user: format!("{USER_PREFIX}{}", self.id), groups, ..Identity::default() })
     }
 }
 

@@ -21,10 +21,12 @@ use crate::{
 };
 
 mod claims;
+mod distributed;
 mod jwks;
 mod options;
 
 use claims::Mapping;
+use distributed::DistributedClaims;
 use jwks::Keys;
 pub use options::OidcOptions;
 
@@ -89,6 +91,25 @@ struct Issuer {
     algorithms: Option<Vec<String>>,
     mapping: Mapping,
     keys: Keys,
+    distributed_claims: DistributedClaims,
+}
+
+/// Why a token of a configured issuer is not accepted.
+enum Rejection {
+    /// Any client can cause these, so they are not logged by default.
+    Signature(&'static str),
+    NoKeys(String),
+    /// Only for a token that the issuer has signed.
+    Claims(String),
+}
+
+impl From<Rejection> for String {
+    fn from(rejection: Rejection) -> String {
+        match rejection {
+            Rejection::Signature(problem) => problem.to_owned(),
+            Rejection::NoKeys(problem) | Rejection::Claims(problem) => problem,
+        }
+    }
 }
 
 impl ConfigFile for AuthenticationConfig {
@@ -137,7 +158,7 @@ impl Issuer {
         let http = http_client::with_ca(certificate_authority.as_bytes());
         let http = http.map_err(|error| format!("issuer.certificateAuthority: {error}"))?;
         let discovery = match discovery_url.as_str() {
-            "" => format!("{}/.well-known/openid-configuration", url.trim_end_matches('/')),
+            "" => default_discovery_url(url),
             configured => configured.to_owned(),
         };
         Ok(Issuer {
@@ -145,9 +166,39 @@ impl Issuer {
             audiences: audiences.clone(),
             algorithms: None,
             mapping: Mapping::new(config)?,
-            keys: Keys::new(http, url, discovery),
+            keys: Keys::new(http.clone(), url, discovery),
+            distributed_claims: DistributedClaims::new(http),
         })
     }
+
+    async fn authenticate(&self, mut token: Jwt<'_>) -> Result<Identity, Rejection> {
+        self.verify(&self.keys, &token).await?;
+        if let Some(name) = self.mapping.groups_claim() {
+            let resolved = self.distributed_claims.resolve(self, &mut token.claims, name).await;
+            resolved
+                .map_err(|error| Rejection::Claims(format!("cannot get the distributed claim {name:?}: {error}")))?;
+        }
+        self.mapping.identity(&token.claims).map_err(Rejection::Claims)
+    }
+
+    /// Checks a token's signature, validity period and audience.
+    async fn verify(&self, keys: &Keys, token: &Jwt<'_>) -> Result<(), Rejection> {
+        if self.algorithms.as_ref().is_some_and(|names| !names.iter().any(|name| token.header["alg"] == *name)) {
+            return Err(Rejection::Signature("its algorithm is not in --oidc-signing-algs"));
+        }
+        if !keys.verify(token).await.map_err(Rejection::NoKeys)? {
+            return Err(Rejection::Signature("no key of the issuer verifies its signature"));
+        }
+        check_validity_period(&token.claims, clock::seconds()).map_err(Rejection::Claims)?;
+        if !claims::has_audience(&token.claims, &self.audiences) {
+            return Err(Rejection::Claims(format!("token has the wrong audience: {}", token.claims["aud"])));
+        }
+        Ok(())
+    }
+}
+
+fn default_discovery_url(issuer: &str) -> String {
+    format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'))
 }
 
 impl AuthenticationConfig {
@@ -160,26 +211,12 @@ impl AuthenticationConfig {
     pub async fn authenticate(&self, token: &str) -> Option<Identity> {
         let token = Jwt::read(token)?;
         let issuer = self.issuers.iter().find(|issuer| token.claims["iss"] == issuer.url.as_str())?;
-        if issuer.algorithms.as_ref().is_some_and(|names| !names.iter().any(|name| token.header["alg"] == *name)) {
-            return None;
-        }
-        match issuer.keys.verify(&token).await {
-            Ok(true) => {}
-            Ok(false) => return None,
-            Err(error) => {
-                tracing::warn!(issuer = issuer.url, error, "failed to fetch OIDC signing keys");
-                return None;
-            }
-        }
-        let identity =
-            check_validity_period(&token.claims, clock::seconds()).and_then(|()| {
-                match claims::has_audience(&token.claims, &issuer.audiences) {
-                    true => issuer.mapping.identity(&token.claims),
-                    false => Err(format!("token has the wrong audience: {}", token.claims["aud"])),
-                }
-            });
-        // Safe to log: only tokens signed by the issuer get here.
-        identity.map_err(|error| tracing::info!(issuer = issuer.url, error, "rejected OIDC token")).ok()
+        let log = |rejection| match rejection {
+            Rejection::Signature(error) => tracing::debug!(issuer = issuer.url, error, "rejected OIDC token"),
+            Rejection::NoKeys(error) => tracing::warn!(issuer = issuer.url, error, "failed to fetch OIDC signing keys"),
+            Rejection::Claims(error) => tracing::info!(issuer = issuer.url, error, "rejected OIDC token"),
+        };
+        issuer.authenticate(token).await.map_err(log).ok()
     }
 
     pub fn has_no_issuers(&self) -> bool {

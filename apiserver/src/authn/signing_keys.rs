@@ -5,8 +5,14 @@
 //! key.
 //!
 //! Invariant: a key is stored before it signs, so a server that meets an unknown key finds it there.
+//!
+//! Invariant: a key that the trust state lists as revoked is in no [`KeyRing`], whatever the stored record says.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use api::{
     cluster_api::{SigningKey, SigningStatus},
@@ -22,17 +28,18 @@ use kinds::{
 };
 use parking_lot::RwLock;
 use serde_json::Value;
-use store::{Compare, Membership, Op, Revision, Txn};
+use store::{Compare, Membership, Op, Revision, Txn, WatchError};
 
 use crate::{
     authn::jwt::Jwt,
     error::store_failure,
-    pki::TokenKey,
-    storage::{encryption::EncryptedStore, keys},
+    pki::{Pki, TokenKey},
+    storage::{Storage, encryption::EncryptedStore, keys},
+    trust,
     util::clock,
 };
 
-mod key_ring;
+pub mod key_ring;
 
 use key_ring::{Entry, MAX_KEYS, PUBLISH_LEAD, Record};
 
@@ -40,11 +47,15 @@ use key_ring::{Entry, MAX_KEYS, PUBLISH_LEAD, Record};
 const MAX_ATTEMPTS: usize = 8;
 /// Poll instead of sleeping until a key is due, because the wall clock may jump.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// While no key can sign.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 pub struct SigningKeys {
     store: Arc<EncryptedStore>,
     /// The cluster's first key, which is a file.
     first: Arc<TokenKey>,
+    /// The version of this server's trust file at the start. A store that etcd's tools have restored is behind it.
+    initial_trust_version: u64,
     cached: RwLock<Arc<KeyRing>>,
 }
 
@@ -52,19 +63,46 @@ pub struct SigningKeys {
 /// cluster's first, from its file.
 pub struct KeyRing {
     revision: Revision,
+    /// The revision of the trust state that `revoked` includes.
+    trust_revision: Revision,
+    revoked: BTreeSet<String>,
+    /// Without the revoked keys.
     record: Record,
-    // Invariant: the record's keys with their IDs, in order; only the file key if there is no record.
+    // Invariant: the record's keys with their IDs, in order; only the file key, unless revoked, if there is no record.
     signing_keys: Vec<(String, Arc<TokenKey>)>,
 }
 
 impl KeyRing {
     pub fn of(first: &Arc<TokenKey>) -> KeyRing {
-        KeyRing { revision: 0, record: Record::default(), signing_keys: vec![(first.id(), Arc::clone(first))] }
+        KeyRing::without_record(first, BTreeSet::new())
+    }
+
+    fn without_record(first: &Arc<TokenKey>, revoked: BTreeSet<String>) -> KeyRing {
+        let mut signing_keys = vec![(first.id(), Arc::clone(first))];
+        signing_keys.retain(|(id, _)| !revoked.contains(id));
+        KeyRing { revision: 0, trust_revision: 0, revoked, record: Record::default(), signing_keys }
+    }
+
+    fn lacks_signer(&self) -> bool {
+        self.revision != 0 && self.record.lacks_signer()
     }
 
     /// Returns the active signing key.
     pub fn signer(&self, now: i64) -> &TokenKey {
         &self.signing_keys[self.record.signer_index(now)].1
+    }
+
+    /// Returns the active key's ID, unless it is the key with which the cluster was created.
+    pub fn announced_id(&self, now: i64) -> Option<&str> {
+        let index = self.record.signer_index(now);
+        let (entry, (id, _)) = (self.record.keys.get(index)?, self.signing_keys.get(index)?);
+        // The first key's file may have been generated again.
+        (entry.wrapped.is_some() || entry.id != *id).then_some(id.as_str())
+    }
+
+    /// Returns when a scheduled key replaces the active one.
+    pub fn signs_until(&self, now: i64) -> Option<i64> {
+        self.record.keys.get(self.record.signer_index(now))?.replaced
     }
 
     fn get(&self, id: &str) -> Option<&Arc<TokenKey>> {
@@ -89,41 +127,64 @@ impl KeyRing {
 }
 
 impl SigningKeys {
-    pub fn new(store: Arc<EncryptedStore>, first: Arc<TokenKey>) -> SigningKeys {
-        let cached = RwLock::new(Arc::new(KeyRing::of(&first)));
-        SigningKeys { store, first, cached }
+    pub fn new(store: Arc<EncryptedStore>, pki: &Pki) -> SigningKeys {
+        let first = pki.service_account_key.clone();
+        let cached = RwLock::new(Arc::new(KeyRing::without_record(&first, pki.state.revoked_signing_keys.clone())));
+        SigningKeys { store, first, initial_trust_version: pki.state.version, cached }
     }
 
-    /// Returns the keys from the local replica.
+    /// Returns the keys from the local replica. There is at least one.
     pub fn ring(&self) -> Result<Arc<KeyRing>, Status> {
+        let ring = self.load()?;
+        if ring.signing_keys.is_empty() {
+            return Err(Status::service_unavailable("the revoked signing key has not been replaced yet").retry_after(1));
+        }
+        Ok(ring)
+    }
+
+    /// Like [`SigningKeys::ring`], also if all keys are revoked.
+    fn load(&self) -> Result<Arc<KeyRing>, Status> {
         let cached = self.cached.read().clone();
         let snapshot = self.store.raw().snapshot();
-        let Some(kv) = snapshot.get(keys::TOKEN_KEYS.as_bytes()).filter(|kv| kv.mod_revision > cached.revision) else {
+        let revision_of = |key: &str| snapshot.get(key.as_bytes()).map_or(0, |kv| kv.mod_revision);
+        if revision_of(keys::TOKEN_KEYS) <= cached.revision && revision_of(keys::TRUST_STATE) <= cached.trust_revision {
             return Ok(cached);
+        }
+        let mut revoked = cached.revoked.clone();
+        let mut trust_revision = cached.trust_revision;
+        // A later release may have written a state that this one cannot read.
+        if let Ok((state, revision)) = trust::stored(&self.store) {
+            revoked.extend(state.revoked_signing_keys);
+            trust_revision = revision;
+        }
+        let Some(kv) = snapshot.get(keys::TOKEN_KEYS.as_bytes()) else {
+            return Ok(self.cache(KeyRing { trust_revision, ..KeyRing::without_record(&self.first, revoked) }));
         };
         let corrupt = |detail: &dyn std::fmt::Display| Status::internal(format!("{}: {detail}", keys::TOKEN_KEYS));
-        let record: Record = serde_json::from_slice(&kv.value).map_err(|error| corrupt(&error))?;
+        let mut record: Record = serde_json::from_slice(&kv.value).map_err(|error| corrupt(&error))?;
+        record.keys.retain(|key| !revoked.contains(&key.id));
         let unwrap_key = |entry: &Entry| {
             let key = match (&entry.wrapped, cached.get(&entry.id)) {
                 (None, _) => Arc::clone(&self.first),
                 (Some(_), Some(key)) => Arc::clone(key),
                 (Some(wrapped), None) => {
-                    let der = self.store.unwrap_secret(&associated_data(&entry.id), wrapped)?;
+                    let der = self.store.unwrap_secret(&snapshot, &associated_data(&entry.id), wrapped)?;
                     Arc::new(TokenKey::from_der(&der).map_err(|error| corrupt(&error))?)
                 }
             };
             Ok::<_, Status>((key.id(), key))
         };
         let signing_keys = record.keys.iter().map(unwrap_key).collect::<Result<Vec<_>, _>>()?;
-        if signing_keys.is_empty() {
-            return Err(corrupt(&"the record has no keys"));
-        }
-        let loaded = Arc::new(KeyRing { revision: kv.mod_revision, record, signing_keys });
+        Ok(self.cache(KeyRing { revision: kv.mod_revision, trust_revision, revoked, record, signing_keys }))
+    }
+
+    /// Returns the newer of `loaded` and the cached ring.
+    fn cache(&self, loaded: KeyRing) -> Arc<KeyRing> {
         let mut current = self.cached.write();
-        if current.revision < loaded.revision {
-            *current = loaded;
+        if current.revision <= loaded.revision && current.trust_revision <= loaded.trust_revision {
+            *current = Arc::new(loaded);
         }
-        Ok(current.clone())
+        current.clone()
     }
 
     /// Returns the keys, with a consistent read if `id` is unknown: a peer may have just created it.
@@ -170,7 +231,7 @@ impl SigningKeys {
     /// Adds a key that signs from `from` on.
     pub async fn rotate(&self, now: i64, from: i64) -> Result<(), Status> {
         for _ in 0..MAX_ATTEMPTS {
-            let ring = self.ring()?;
+            let ring = self.load()?;
             if ring.revision == 0 {
                 return Err(Status::service_unavailable("the server is starting").retry_after(1));
             }
@@ -189,7 +250,7 @@ impl SigningKeys {
         Err(conflict_error())
     }
 
-    /// Removes a retired key, which invalidates its tokens.
+    /// Revokes a retired key, which invalidates its tokens.
     pub async fn forget(&self, id: &str, now: i64) -> Result<(), Status> {
         for _ in 0..MAX_ATTEMPTS {
             let ring = self.ring()?;
@@ -205,16 +266,33 @@ impl SigningKeys {
                 }
                 Some(_) => {}
             }
-            if self.replace(&ring, &ring.record.without(&[id.to_owned()])).await? {
+            if self.revoke(&ring, &ring.record.without(&[id.to_owned()])).await? {
                 return Ok(());
             }
         }
         Err(conflict_error())
     }
 
-    /// Rotates the key when due and removes expired keys.
+    /// Revokes every key but the one that signs at `now`, also a scheduled one. Returns their IDs.
+    pub async fn revoke_all_but_active(&self, storage: &Storage, now: i64) -> Result<Vec<String>, Status> {
+        for _ in 0..MAX_ATTEMPTS {
+            storage.read_barrier().await?;
+            let ring = self.ring()?;
+            let record = ring.record.only_signer(now);
+            let ids = ring.record.ids_missing_from(&record);
+            if ids.is_empty() || self.revoke(&ring, &record).await? {
+                return Ok(ids);
+            }
+        }
+        Err(conflict_error())
+    }
+
+    /// Rotates the key when it is due or revoked, and revokes expired keys.
     pub async fn reconcile(&self, now: i64) -> Result<(), Status> {
-        if self.ring()?.record.is_due(now) {
+        let ring = self.load()?;
+        if ring.lacks_signer() {
+            self.rotate(now, now).await?;
+        } else if ring.record.is_due(now) {
             self.rotate(now, now + PUBLISH_LEAD).await?;
         }
         let ring = self.ring()?;
@@ -224,7 +302,7 @@ impl SigningKeys {
         }
         let needed = self.token_secrets_by_key()?;
         expired_ids.retain(|id| !needed.contains_key(id));
-        if !expired_ids.is_empty() && self.replace(&ring, &ring.record.without(&expired_ids)).await? {
+        if !expired_ids.is_empty() && self.revoke(&ring, &ring.record.without(&expired_ids)).await? {
             tracing::info!(keys = expired_ids.join(","), "removed expired service account signing keys");
         }
         Ok(())
@@ -264,22 +342,44 @@ impl SigningKeys {
 
     /// Replaces the record of `ring`. Returns false on conflict.
     async fn replace(&self, ring: &KeyRing, record: &Record) -> Result<bool, Status> {
-        let value = serde_json::to_vec(record).map_err(Status::internal)?.into();
-        let then = vec![Op::Put { key: record_key(), value, lease: None }];
-        let txn = Txn { compare: vec![ring.guard()], then, otherwise: Vec::new() };
-        self.store.txn(txn).await.map(|result| result.succeeded).map_err(store_failure)
+        self.store.txn(replacement(ring, record)?).await.map(|result| result.succeeded).map_err(store_failure)
+    }
+
+    /// Like [`SigningKeys::replace`], and records the keys that `record` lacks as revoked.
+    async fn revoke(&self, ring: &KeyRing, record: &Record) -> Result<bool, Status> {
+        let (mut state, revision) = trust::stored(&self.store)?;
+        // The next version would displace the newer state of the trust file.
+        if state.version < self.initial_trust_version {
+            return Err(Status::service_unavailable("the server is starting").retry_after(1));
+        }
+        state.revoked_signing_keys.extend(ring.record.ids_missing_from(record));
+        trust::try_commit(&self.store, state, revision, replacement(ring, record)?).await
     }
 }
 
 /// Reconciles the keys while this server leads, until the store closes.
 pub async fn run(signing: Arc<SigningKeys>) {
     let mut membership = signing.store.raw().membership();
+    let trust_state = keys::Range::key(keys::TRUST_STATE.into());
     while membership.wait_for(Membership::is_leader).await.is_ok() {
+        // A server that rejoins may bring the revocation of the active key.
+        let Ok(mut revocations) = signing.store.watch(trust_state.start.clone(), trust_state.end.clone(), 0) else {
+            return;
+        };
         if let Err(status) = signing.reconcile(clock::seconds()).await {
             tracing::warn!(error = status.message, "failed to reconcile service account signing keys");
         }
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        let pause = if signing.load().is_ok_and(|ring| ring.lacks_signer()) { RETRY_INTERVAL } else { CHECK_INTERVAL };
+        if let Ok(Err(WatchError::Closed)) = tokio::time::timeout(pause, revocations.next()).await {
+            return;
+        }
     }
+}
+
+fn replacement(ring: &KeyRing, record: &Record) -> Result<Txn, Status> {
+    let value = serde_json::to_vec(record).map_err(Status::internal)?.into();
+    let then = vec![Op::Put { key: record_key(), value, lease: None }];
+    Ok(Txn { compare: vec![ring.guard()], then, otherwise: Vec::new() })
 }
 
 fn record_key() -> Bytes {
@@ -287,12 +387,12 @@ fn record_key() -> Bytes {
 }
 
 /// The associated data that binds a wrapped key to its ID.
-fn associated_data(id: &str) -> String {
+pub fn associated_data(id: &str) -> String {
     format!("minik8s token key {id}")
 }
 
 /// Returns the ID of the key that signed a token Secret.
-fn signing_key_id(secret: &Value) -> Option<String> {
+pub fn signing_key_id(secret: &Value) -> Option<String> {
     if str_field(secret, "type") != LEGACY_TOKEN_TYPE {
         return None;
     }

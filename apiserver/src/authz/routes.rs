@@ -14,7 +14,11 @@ use crate::{
 pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
     match route {
         // Only servers may speak Raft; even an administrator could corrupt it.
-        Route::Raft | Route::RaftSnapshot | Route::HistoryReplication | Route::TrashReplication => {
+        Route::Raft
+        | Route::RaftSnapshot
+        | Route::HistoryReplication
+        | Route::TrashReplication
+        | Route::EncryptionKey => {
             return Verdict::allow_if(identity.user == SERVER_CLIENT_USER && identity.in_group(MASTERS));
         }
         // Reverse tunnel routes act on the calling node, so administrators are denied too.
@@ -33,7 +37,7 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
     match route {
         // Individual health checks are for administrators.
         Route::Health(health) if !health.check.is_empty() => Verdict::deny(),
-        Route::Health(_) | Route::CaCerts | Route::Join | Route::Servers => Verdict::Allow,
+        Route::Health(_) | Route::CaCerts | Route::Join | Route::Leave | Route::Servers => Verdict::Allow,
         // Nodes may always use discovery, so that they keep working if the default roles are changed. For other users,
         // RBAC decides.
         Route::Version
@@ -63,12 +67,16 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         | Route::RestoreManifests
         | Route::Encryption
         | Route::RotateEncryption
+        | Route::EncryptionKey
         | Route::Signing
         | Route::RotateSigning
         | Route::Certificates
         | Route::RevokeCertificates
+        | Route::RevokeMachine
         | Route::Ca
         | Route::RotateCa
+        | Route::Credentials
+        | Route::RotateCredentials
         | Route::SigningKey { .. }
         | Route::Settings
         | Route::ClusterSettings
@@ -81,6 +89,7 @@ pub fn authorize(identity: &Identity, route: &Route, query: &Query) -> Verdict {
         | Route::Tokens
         | Route::CreateToken
         | Route::RotateToken
+        | Route::RotateServerToken
         | Route::Token { .. }
         | Route::Upgrade
         | Route::ReplaceUpgrade
@@ -161,6 +170,7 @@ pub(super) mod tests {
             (&anonymous, "GET", "/minik8s/v1/history", "no"),
             (&master, "POST", "/minik8s/v1/history/replication", "no"),
             (&master, "POST", "/minik8s/v1/trash/replication", "no"),
+            (&master, "POST", "/minik8s/v1/encryption/key", "no"),
             (&node, "POST", "/minik8s/v1/tokens", "no"),
             (&anonymous, "GET", "/minik8s/v1/tokens", "no"),
         ] {

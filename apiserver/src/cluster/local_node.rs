@@ -10,11 +10,7 @@ use parking_lot::Mutex;
 use store::Revision;
 use tokio::time::Instant;
 
-use crate::{
-    authn::node_identity::Liveness,
-    pki::{JoinToken, same_secret},
-    util,
-};
+use crate::{authn::node_identity::Liveness, pki::same_secret, util};
 
 /// A longer gap between two checks of the Lease restarts the observation: there may have been no leader, so the node
 /// could not renew it.
@@ -46,7 +42,7 @@ impl LocalNode {
     }
 
     pub fn token(&self, ca_hash: &str) -> String {
-        JoinToken { ca_hash: ca_hash.to_owned(), secret: self.secret.clone() }.to_string()
+        format!("m8s1.{ca_hash}.{}", self.secret)
     }
 
     pub fn is_own_token(&self, token: &str) -> bool {

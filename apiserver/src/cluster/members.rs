@@ -13,7 +13,9 @@ use std::{
 };
 
 use api::{
-    cluster_api::{JoinSettings, MemberResponse, NetworkFlags, ServerJoinRequest, ServerJoinResponse, paths},
+    cluster_api::{
+        JoinSettings, MemberResponse, NetworkFlags, ServerJoinRequest, ServerJoinResponse, TokenRole, paths,
+    },
     components::Disabled,
     net::{cidr::Cidr, ip_family::Dual},
 };
@@ -34,21 +36,21 @@ use crate::{
     app::App,
     authn::{bearer, node_identity},
     cluster::{
-        ClusterState, join_tokens,
-        peers::{REJOIN_ADVICE, removed_message},
-        raft_transport,
-        shared_secrets::{self, Role},
+        ClusterState,
+        join_tokens::{self, Verdict},
+        peers::{MEMBER_HEADER, REJOIN_ADVICE, removed_message},
+        raft_transport, shared_secrets,
     },
     config::{self, Config},
     egress,
     error::{Error, store_failure},
-    pki::same_secret,
+    pki::token_files,
     request::{
         body,
         user::{Identity, MASTERS},
     },
     response,
-    storage::encryption::EncryptedStore,
+    storage::encryption::{self, EncryptedStore},
     util::{self, clock, data_dir},
 };
 
@@ -105,27 +107,28 @@ fn datastore_id(cluster: &ClusterState) -> Option<String> {
     cluster.store.raw().datastore().map(|datastore| datastore.cluster_id)
 }
 
-/// Fails unless the request has the server token or a secret that joins servers, or is an administrator's.
+/// Fails unless the request has a token or a secret that joins servers, or is an administrator's.
 pub async fn authenticate_server(app: &App, identity: &Identity, headers: &HeaderMap) -> Result<(), Status> {
-    let server_token = app.pki().server_token.to_string();
-    let presented = bearer(headers);
-    let role = shared_secrets::role(&app.cluster, &app.trust, &app.storage, presented).await?;
-    let is_server_token = presented.is_some_and(|presented| same_secret(presented, &server_token));
-    if !is_server_token && role != Some(Role::Server) && !identity.in_group(MASTERS) {
-        let is_agent_token = match presented {
-            Some(presented) => join_tokens::authenticate(&app.storage, &app.pki(), presented).await.is_ok(),
-            None => false,
-        };
-        let explanation = if role == Some(Role::Agent) {
-            "this --token joins only agents: a server needs the --token of a server that runs with --cluster-init, or the one in the file server-token of another server's data directory"
-        } else if is_agent_token {
-            "this --token is the agent token: a server needs the one in the file server-token of another server's data directory"
-        } else {
-            "--token is wrong: a server needs the one in the file server-token of another server's data directory"
-        };
-        return Err(Status::new(Reason::Unauthorized, explanation));
+    if identity.in_group(MASTERS) {
+        return Ok(());
     }
-    Ok(())
+    let presented = bearer(headers);
+    let role = shared_secrets::role(app, presented).await?;
+    let problem = match (role, presented) {
+        (Some(TokenRole::Server), _) => return Ok(()),
+        (Some(TokenRole::Agent), _) => {
+            "this --token joins only agents: a server needs the --token of a server that runs with --cluster-init, or"
+        }
+        (None, Some(presented)) => match join_tokens::check(app, presented).await? {
+            Verdict::Valid(TokenRole::Server) => return Ok(()),
+            Verdict::Valid(TokenRole::Agent) => "this --token is the agent token: a server needs",
+            Verdict::Expired => "this --token has expired: a server needs",
+            Verdict::Unknown => "--token is wrong: a server needs",
+        },
+        (None, None) => "--token is wrong: a server needs",
+    };
+    let message = format!("{problem} the one in the file server-token of another server's data directory");
+    Err(Status::new(Reason::Unauthorized, message))
 }
 
 /// Handles a server's request to join.
@@ -134,6 +137,12 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
     authenticate_server(app, identity, &head.headers).await?;
     let bytes = body::read(content).await?;
     let join_request = parse_join_request(&bytes)?;
+    if join_request.settings == JoinSettings::Own && !app.pki().join_secrets.are_permanent() {
+        return Err(Status::bad_request(format!(
+            "minik8s {} cannot be a server of this cluster, whose tokens expire: install the release of its servers",
+            api::release_0_3_0::VERSION
+        )));
+    }
     if let Some(forwarded) = forward_to_leader(&app.cluster, Method::POST, paths::SERVERS, bytes).await? {
         return Ok(response::bytes(StatusCode::OK, "application/json", forwarded));
     }
@@ -148,8 +157,12 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
     crate::trust::settled(&app.trust, &app.storage).await?;
     // Read the files before adding the member. Otherwise a read failure would add another member on every retry of the
     // join.
-    let files = data_dir::shared_files(&app.cluster.data_dir).map_err(Status::internal)?;
+    let mut files = data_dir::shared_files(&app.cluster.data_dir).map_err(Status::internal)?;
+    // A server of 0.3.0 refuses other files: see `api::release_0_3_0`.
+    let takes_former_keys = join_request.settings != JoinSettings::Own;
     let id = add_member(&app.cluster, join_request).await?;
+    // From now on, the key encryption key is replaced only together with the new member.
+    app.cluster.store.update_join_files(&mut files, takes_former_keys)?;
     let joined = ServerJoinResponse { member: format!("{id:016x}"), files };
     response::message(StatusCode::OK, &joined)
 }
@@ -314,18 +327,18 @@ async fn try_remove(cluster: &ClusterState, member_ref: &str) -> Result<Response
     }
     catch_up(&cluster.store).await?;
     let members = cluster.store.raw().snapshot().members();
-    let matches = |id: u64, info: &MemberInfo| {
-        let matches_url = info.peer_urls.iter().any(|url| url == member_ref || host(url) == Some(member_ref));
-        !info.removed && (info.name == member_ref || matches_url || format!("{id:016x}") == member_ref)
-    };
-    let matching: Vec<u64> = members.iter().filter(|(id, info)| matches(**id, info)).map(|(id, _)| *id).collect();
+    let named = members.iter().filter(|(id, info)| !info.removed && is_named(**id, info, member_ref));
+    let matching: Vec<u64> = named.map(|(id, _)| *id).collect();
     let [id] = matching[..] else {
         let present = members.values().filter(|info| !info.removed);
         let names: Vec<String> =
             present.map(|info| format!("{} at {}", info.name, info.peer_urls.join(", "))).collect();
         let problem =
             if matching.is_empty() { "is not a server of this cluster" } else { "is the name of several servers" };
-        let message = format!("{member_ref:?} {problem}; its servers are {}", names.join(", "));
+        let message = format!(
+            "{member_ref:?} {problem}; its servers are {}. `minik8s status` also lists the nodes",
+            names.join(", ")
+        );
         return Err(Status::new(Reason::NotFound, message));
     };
     let _guard = cluster.membership_lock.lock().await;
@@ -339,6 +352,18 @@ async fn try_remove(cluster: &ClusterState, member_ref: &str) -> Result<Response
     }
     remove_member(cluster, id).await?;
     response::message(StatusCode::OK, &MemberResponse { member: format!("{id:016x}") })
+}
+
+/// Whether `member_ref` is the member's name, address, URL or ID.
+pub fn is_named(id: u64, info: &MemberInfo, member_ref: &str) -> bool {
+    let matches_url = info.peer_urls.iter().any(|url| url == member_ref || host(url) == Some(member_ref));
+    info.name == member_ref || matches_url || format!("{id:016x}") == member_ref
+}
+
+/// Whether a request says that it is from a server which is no longer a member.
+pub fn is_from_former_member(cluster: &ClusterState, headers: &HeaderMap) -> bool {
+    let id = headers.get(MEMBER_HEADER).and_then(|value| parse_member_id(value.to_str().ok()?).ok());
+    id.is_some_and(|id| cluster.store.raw().snapshot().members().get(&id).is_none_or(|info| info.removed))
 }
 
 /// Promotes a learner by ID.
@@ -604,17 +629,18 @@ pub fn save_join_response(data_dir: &Path, joined: &ServerJoinResponse) -> Resul
         u64::from_str_radix(&joined.member, 16).map_err(|_| "the join response has no valid member ID".to_owned())?;
     let tls = data_dir.join("tls");
     data_dir::create_dir(&tls).map_err(|error| error.to_string())?;
-    for (name, content) in &joined.files {
+    encryption::accept_join_files(data_dir, &joined.files).map_err(|error| utils::with_causes(&error))?;
+    for (name, content) in joined.files.iter().filter(|(name, _)| *name != encryption::FORMER_KEYS) {
         if !data_dir::SHARED_FILES.contains(&name.as_str()) {
             return Err(format!("the join response contains an unexpected file {name:?}"));
         }
-        let path = data_dir.join(name);
-        if name == data_dir::JOIN_TOKEN {
-            let result = AtomicFile::new(&path).write(content.as_bytes());
-            result.map_err(|error| format!("write {}: {error}", path.display()))?;
-            continue;
+        if token_files::role_of_file(name).is_none() {
+            write_once(&data_dir.join(name), content)?;
         }
-        write_once(&path, content)?;
+    }
+    // The secrets may have been replaced since this server was a member. The other files have proved the cluster.
+    for (name, content) in joined.files.iter().filter(|(name, _)| token_files::role_of_file(name).is_some()) {
+        token_files::write_shared_file(data_dir, name, content.as_bytes()).map_err(|error| error.to_string())?;
     }
     Ok(id)
 }

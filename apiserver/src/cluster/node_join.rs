@@ -1,5 +1,5 @@
 //! Node join: a machine presents the join token, its node secret and a CSR, and gets certificates for its name. Renewal
-//! needs only the current certificate.
+//! needs only the current certificate, and during a rotation of all credentials the node secret too.
 //!
 //! Invariant: while a Node exists, only the machine that owns its name gets certificates for that name. There are
 //! two exceptions: a server's embedded node may take over the name once that machine is dead, and so may a machine
@@ -66,6 +66,15 @@ pub async fn join(app: &App, identity: &Identity, request: Request<Body>) -> Res
     validate_node(&app.cluster, node_name, *node_ip)?;
     // Sign first, so that a bad CSR stores nothing.
     let pki = app.pki();
+    if pki.state.credential_rotation.in_progress() && credentials != Credentials::Server {
+        require_node_secret(app, node_name, secret)?;
+    }
+    let has_token = matches!(credentials, Credentials::Token | Credentials::Both);
+    if has_token && pki.state.removed_nodes.contains_key(&node_identity::digest(secret)) {
+        let message = "this machine has been removed from the cluster: to join as a new node, delete agent/identity.json \
+                       and agent/secret in its data directory, which keeps its volumes";
+        return Err(Status::new(Reason::Forbidden, message));
+    }
     let shared_serial = pki.shared_serial(&inventory::list(&app.storage, &pki)?, node_name, clock::seconds());
     let certificates = pki
         .sign_node(csr, node_name, *node_ip, clock::seconds(), shared_serial)
@@ -100,17 +109,31 @@ async fn authenticate(app: &App, identity: &Identity, token: Option<&str>) -> Re
     if token.is_some_and(|presented| app.cluster.local_node.is_own_token(presented)) {
         return Ok(Credentials::Server);
     }
-    if shared_secrets::role(&app.cluster, &app.trust, &app.storage, token).await?.is_some() {
+    if shared_secrets::role(app, token).await?.is_some() {
         return Ok(Credentials::Token);
     }
     let rejection = match token {
-        Some(presented) => match join_tokens::authenticate(&app.storage, &app.pki(), presented).await {
+        Some(presented) => match join_tokens::authenticate_agent(app, presented).await {
             Ok(()) => return Ok(Credentials::Token),
             Err(rejection) => rejection,
         },
         None => join_tokens::invalid_token(),
     };
     if identity.node().is_some() { Ok(Credentials::Certificate) } else { Err(rejection) }
+}
+
+/// For a rotation of all credentials, in which a certificate or a token may be forged.
+fn require_node_secret(app: &App, name: &str, secret: &str) -> Result<(), Status> {
+    let snapshot = app.storage.store.snapshot();
+    let record = snapshot.get(&keys::node_claim(name))?.and_then(|kv| serde_json::from_slice::<Record>(&kv.value).ok());
+    if record.is_some_and(|record| record.secret == node_identity::digest(secret)) {
+        return Ok(());
+    }
+    Err(Status::service_unavailable(format!(
+        "while the cluster's credentials are being replaced, only a machine with the node secret of {name:?} gets its \
+         certificate: finish `minik8s rotate-credentials`, with --skip-node {name} if that Node exists, and join with \
+         a new token"
+    )))
 }
 
 /// Rejects invalid node names and addresses.

@@ -18,7 +18,7 @@ use tokio::sync::SetOnce;
 
 pub use self::{
     credentials::RequestCredentials,
-    record::{SettingsStore, StoredSettings},
+    record::{SettingsStore, StoredSettings, WRAP_NAME},
 };
 use crate::{app::App, error::Error, storage::Storage};
 

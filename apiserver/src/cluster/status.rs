@@ -69,6 +69,7 @@ pub async fn respond(app: &Arc<App>, headers: &HeaderMap) -> Result<Response<Bod
     }
     let now = clock::seconds();
     let schedule = |name: &str| backups::schedule(&app.storage, name).map(|status| status.summary(now));
+    let rotation = app.pki().state.credential_rotation.clone();
     let body = ClusterStatus {
         id: format!("{:016x}", status.member_id),
         leader: format!("{:016x}", status.leader_id),
@@ -94,6 +95,7 @@ pub async fn respond(app: &Arc<App>, headers: &HeaderMap) -> Result<Response<Bod
         time: Some(now),
         // It grows with the cluster, and peers limit the size of a response.
         upgrade: if is_from_peer(headers) { None } else { upgrade::progress(&app.storage) },
+        credential_rotation: rotation.in_progress().then(|| rotation.step()),
         development: app.cluster.is_development,
         last_backup: backups::last(&app.storage),
         backup_schedule: schedule(BACKUPS),

@@ -47,6 +47,7 @@ use crate::{
     flowcontrol::RequestUsage,
     pki,
     storage::{encryption::EncryptedStore, keys},
+    trust::key_revocation::KeyRevocation,
     util::{clock, io::Stream, write_coalescing},
 };
 
@@ -78,8 +79,8 @@ struct KubeletAddress {
     port: u16,
 }
 
-/// Copies bytes between two upgraded connections until both end.
-pub fn splice(client: OnUpgrade, node: OnUpgrade, usage: Option<Arc<RequestUsage>>) {
+/// Copies bytes between two upgraded connections until both end, or until the revocation.
+pub fn splice(client: OnUpgrade, node: OnUpgrade, usage: Option<Arc<RequestUsage>>, revocation: Option<KeyRevocation>) {
     tokio::spawn(async move {
         let (Ok(client), Ok(node)) = tokio::join!(client, node) else { return };
         let Some((mut client, buffered)) = write_coalescing::tunnel(client) else { return };
@@ -88,8 +89,11 @@ pub fn splice(client: OnUpgrade, node: OnUpgrade, usage: Option<Arc<RequestUsage
             node.write_all(&buffered).await?;
             tokio::io::copy_bidirectional(&mut client, &mut node).await
         };
-        if let Err(error) = copy.await {
-            tracing::debug!(%error, "tunnel to a node ended");
+        tokio::select! {
+            result = copy => if let Err(error) = result {
+                tracing::debug!(%error, "tunnel to a node ended");
+            },
+            () = KeyRevocation::wait(revocation) => {}
         }
         drop(usage);
     });

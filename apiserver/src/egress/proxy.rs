@@ -25,6 +25,7 @@ use crate::{
     request::{info::RequestInfo, query},
     request_context::RequestContext,
     storage::Storage,
+    trust::key_revocation::KeyRevocation,
     util::{self, io::Stream},
 };
 
@@ -196,6 +197,7 @@ pub struct ProxyRequest {
     pub upgrade: Option<OnUpgrade>,
     /// Counts the request against the client's limit of open streams until the response is read or dropped.
     pub usage: Option<Arc<RequestUsage>>,
+    pub revocation: Option<KeyRevocation>,
 }
 
 impl ProxyRequest {
@@ -208,12 +210,12 @@ impl ProxyRequest {
         // Backends expect origin-form URIs.
         let path = parts.uri.path_and_query().cloned();
         *request.uri_mut() = path.map(Uri::from).unwrap_or_default();
-        ProxyRequest { request, upgrade, usage }
+        ProxyRequest { request, upgrade, usage, revocation: parts.extensions.remove() }
     }
 }
 
 pub async fn forward(outgoing: ProxyRequest, stream: Box<dyn Stream>, backend: &str) -> Result<Response<Body>, Status> {
-    let ProxyRequest { mut request, upgrade, usage } = outgoing;
+    let ProxyRequest { mut request, upgrade, usage, revocation } = outgoing;
     let (mut sender, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(|error| unreachable(backend, &error))?;
     tokio::spawn(async move {
@@ -227,7 +229,7 @@ pub async fn forward(outgoing: ProxyRequest, stream: Box<dyn Stream>, backend: &
     let mut response = sender.send_request(request).await.map_err(|error| unreachable(backend, &error))?;
     let is_upgraded = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let Some(client) = upgrade.filter(|_| is_upgraded) {
-        node::splice(client, hyper::upgrade::on(&mut response), usage);
+        node::splice(client, hyper::upgrade::on(&mut response), usage, revocation);
         let headers = forwarded_headers(response.headers(), true);
         let mut switching = Response::new(Body::empty());
         (*switching.status_mut(), *switching.headers_mut()) = (StatusCode::SWITCHING_PROTOCOLS, headers);

@@ -4,8 +4,8 @@ use std::{panic::AssertUnwindSafe, pin::pin, sync::Arc};
 
 use axum::body::Body;
 use futures_util::FutureExt;
-use http::{Request, Response};
-use kinds::status::Status;
+use http::{Request, Response, header::UPGRADE};
+use kinds::{kind::SubresourceAction, status::Status};
 use tracing::Instrument;
 
 use crate::{
@@ -15,8 +15,9 @@ use crate::{
     endpoints::{handlers, websocket::Socket},
     flowcontrol::Permit,
     metrics::{excluded_time, requests::RequestSeries},
-    request::{body, info::Route},
+    request::{body, info::Route, user::SERVICE_ACCOUNTS},
     response,
+    trust::{credentials::refusals, key_revocation::KeyRevocation},
     util::clock,
 };
 
@@ -100,15 +101,22 @@ async fn run_chain(
         let users = authentication::impersonate(&app.authz, user, &head.headers, &attributes).await;
         *audit_record = audit::begin(&app.audit, &head, id, users.as_ref().ok(), &attributes).await;
         let users = users?;
+        refusals::check_user(&app.trust.pki.borrow().state, &users.authenticated)?;
         let route = authentication::check_anonymous(&app.authn, &users.authenticated, &target, head.uri.path())?;
         permit.identify_connection(&users.authenticated);
         if let (Some(node), Route::Resource(_)) = (users.authenticated.node(), route) {
             app.egress.nodes.record_request(node, clock::instant());
         }
         let deadline = deadline::Deadline::parse(route, &target.query)?;
+        let authenticated = users.authenticated.clone();
         let user =
             authorization::authorize(&app.authz, users, route, &target.query, &attributes, audit_record.as_ref())
                 .await?;
+        refusals::check_request(&app.trust.pki.borrow().state, &peer, route)?;
+        let is_log = matches!(route, Route::Resource(info) if matches!(info.action(), Some(SubresourceAction::Log)));
+        if (is_log || head.headers.contains_key(UPGRADE)) && authenticated.in_group(SERVICE_ACCOUNTS) {
+            head.extensions.insert(KeyRevocation::new(&app.trust));
+        }
         Ok::<_, Status>((user, target, deadline))
     };
     let (user, target, deadline) = match authorized.await {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use api::cluster_api::Settings;
+use api::cluster_api::{Settings, TokenRole};
 use axum::body::Body;
 use http::{HeaderMap, Request, Response, StatusCode, header};
 use kinds::{kind::SubresourceAction, status::Status};
@@ -16,8 +16,8 @@ use crate::{
     authn::{TokenOptions, signing_keys::SigningKeys},
     authz,
     cluster::{
-        join_tokens, manifests, members, node_join, raft_transport, settings::routes as settings_routes,
-        shared_secrets, snapshot, status, upgrade,
+        encryption_key, join_tokens, manifests, members, node_join, raft_transport,
+        settings::routes as settings_routes, shared_secrets, snapshot, status, upgrade,
     },
     egress::{node::pod_streams, proxy},
     endpoints::discovery,
@@ -33,7 +33,7 @@ use crate::{
     },
     request_context::RequestContext,
     response, trash,
-    trust::{confirmations, revocation, rotation},
+    trust::{confirmations, credentials, machines, revocation, rotation},
 };
 
 pub mod access_review;
@@ -69,24 +69,29 @@ pub async fn handle(
         Route::Issuer | Route::TokenKeys if !app.authn.tokens.serves_discovery() => Err(Status::no_such_resource()),
         Route::Issuer => Ok(response::value(StatusCode::OK, form, &issuer(&app.authn.tokens, &app.cluster.url()))),
         Route::TokenKeys => token_keys(&app.authn.signing_keys),
-        Route::CaCerts => shared_secrets::ca_certificate(&app.cluster, &app.trust, &app.storage, &query).await,
+        Route::CaCerts => shared_secrets::ca_certificate(&app, &query).await,
         Route::Join => node_join::join(&app, &identity, request).await,
         Route::ControlStream => app.egress.tunnels.open_control_stream(&identity, app.lifecycle.stop.clone()),
         Route::TunnelConnection { dial_id } => app.egress.tunnels.accept_connection(&identity, dial_id, request),
-        Route::Snapshot => snapshot::respond(&app.storage, &app.cluster).await,
+        Route::Snapshot => snapshot::respond(&app, &query).await,
         Route::RestoreManifests => {
             Box::pin(manifests::archive::restore(&app.cluster, &query, request.into_body())).await
         }
         Route::Manifests => Box::pin(manifests::archive::download(&app.cluster, &query, headers)).await,
         Route::Encryption => encryption::status(&app.storage, &app.cluster).await,
         Route::RotateEncryption => encryption::rotate(&app.storage, &app.cluster).await,
+        Route::EncryptionKey => Box::pin(encryption_key::respond(&app, request)).await,
         Route::Signing => signing_keys::status(&app.storage, &app.authn).await,
         Route::RotateSigning => signing_keys::rotate(&app.storage, &app.authn).await,
         Route::SigningKey { id } => signing_keys::forget(&app.storage, &app.authn, &id).await,
         Route::RevokeCertificates => Box::pin(revocation::revoke(&app.trust, &app.storage, &identity, request)).await,
+        Route::RevokeMachine => Box::pin(machines::revoke(&app, &identity, request)).await,
+        Route::Leave => Box::pin(machines::leave(&app, &identity, request)).await,
         Route::Certificates => revocation::list(&app.trust, &app.storage).await,
         Route::RotateCa => Box::pin(rotation::step(&app.trust, &app.storage, request)).await,
         Route::Ca => rotation::status(&app.trust, &app.storage).await,
+        Route::RotateCredentials => Box::pin(credentials::step(&app, request)).await,
+        Route::Credentials => Box::pin(credentials::status(&app)).await,
         Route::NodeTrust => confirmations::sync_node(&app.trust, &app.storage, &identity, request).await,
         Route::IngressSecrets => ingress_secrets::check(&app.authz, &app.storage, request).await,
         Route::Registries => {
@@ -102,10 +107,11 @@ pub async fn handle(
         Route::PromoteServer { member } => members::promote(&app.cluster, &member).await,
         Route::UpdateServer { member } => members::update_address(&app.cluster, &member, request).await,
         Route::RemoveServer { member } => members::remove(&app.cluster, &member).await,
-        Route::CreateToken => join_tokens::create(&app.cluster, &app.trust, &app.storage, request).await,
-        Route::Tokens => join_tokens::list(&app.storage).await,
-        Route::RotateToken => join_tokens::rotate(&app.cluster, &app.trust, &app.storage).await,
-        Route::Token { id } => join_tokens::remove(&app.storage, &id).await,
+        Route::CreateToken => join_tokens::create(&app, request).await,
+        Route::Tokens => join_tokens::list(&app).await,
+        Route::RotateToken => join_tokens::rotate(&app, TokenRole::Agent).await,
+        Route::RotateServerToken => join_tokens::rotate(&app, TokenRole::Server).await,
+        Route::Token { id } => join_tokens::remove(&app, &id).await,
         Route::History => Box::pin(history::timeline::respond(&app, &identity, &query)).await,
         Route::HistoryPods => Box::pin(history::nodes::pods(&app, &identity, &query)).await,
         Route::HistoryLog => Box::pin(history::nodes::log(&app, &identity, &query)).await,

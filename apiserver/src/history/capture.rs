@@ -188,8 +188,9 @@ fn event(change: &Change<'_>, values: Values) -> Option<Entry> {
     let event = Event {
         r#type: name(str_field(new, "type")),
         reason: name(str_field(new, "reason")),
-        message: truncate(message, MAX_MESSAGE_BYTES),
+        message: event_message(message),
         count: count(new),
+        hidden: false,
     };
     Some(Entry { action: Action::Event, object, event: Some(event), ..Entry::default() })
 }
@@ -205,6 +206,10 @@ fn is_repeat_due(old: &Value, new: &Value) -> bool {
 
 fn count(event: &Value) -> u64 {
     int(member(event, "series"), "count").or(int(event, "count")).unwrap_or(1).max(1).unsigned_abs()
+}
+
+pub fn event_message(text: &str) -> String {
+    truncate(text, MAX_MESSAGE_BYTES)
 }
 
 pub fn name(text: &str) -> String {

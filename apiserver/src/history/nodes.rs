@@ -1,6 +1,7 @@
 //! Serves what nodes remember: deleted pods, their logs, and the usage of containers.
 //!
 //! Invariant: a permission in a namespace covers only the pods that were written after that namespace was created.
+//! Kubernetes forgets a log with its pod, so a kept one also needs the right to read the namespace's Secrets.
 
 use std::{cmp::Reverse, collections::HashMap};
 
@@ -109,6 +110,10 @@ pub async fn log(app: &App, identity: &Identity, query: &Query) -> Result<Respon
     let node = required(query, "node")?;
     let uid = required(query, "uid")?;
     app.storage.read_barrier().await?;
+    if !authz::may_read_secrets(&app.authz, identity, namespace).await? {
+        let reason = "the logs of deleted pods need the right to read the namespace's Secrets";
+        return Err(authz::needs_secrets(identity, namespace, reason));
+    }
     // A role may grant the logs of one pod by its name, which only the node still knows.
     let lookup = kubelet_path("pods", query, &["namespace", "uid"]);
     let responses = node_fanout::get(&app.egress, vec![node.to_owned()], &lookup).await;
@@ -117,7 +122,11 @@ pub async fn log(app: &App, identity: &Identity, query: &Query) -> Result<Respon
         merge(responses, |_, kept: KeptPod| (kept.pod.namespace == namespace && kept.pod.uid == uid).then_some(kept));
     if let Some(KeptPod { pod, revision }) = found.items.pop() {
         let permission = Permission { name: &pod.name, ..GET_LOG };
-        if permission.first_visible(app, identity, namespace).await?.is_some_and(|first| revision >= first) {
+        let first_visible = match authz::may_read_secrets(&app.authz, identity, "").await? {
+            true => permission.first_visible(app, identity, namespace).await?,
+            false => permission.granted_in(app, identity, namespace).await?,
+        };
+        if first_visible.is_some_and(|first| revision >= first) {
             let container = query::encode(select_container(&pod, query)?);
             let path = kubelet_path("log", query, &["namespace", "uid", "tailLines"]);
             let flags = format!("previous={}&timestamps={}", query.flag("previous"), query.flag("timestamps"));

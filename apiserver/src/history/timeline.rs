@@ -18,6 +18,7 @@ use super::{
     filter::Filter,
     owners::{LIVE_RESOURCES, Owners},
     record::Repeats,
+    redaction::{LiveEvents, hide_values},
     visibility::{Scopes, Visibility},
 };
 use crate::{
@@ -61,7 +62,8 @@ async fn run(app: &App, user: &Identity, filter: Arc<Filter>) -> Result<Vec<u8>,
             Some(_) => Owners::load(log, &store.snapshot(), &visibility)?,
             None => Owners::default(),
         };
-        let mut timeline = select(log, &filter, &visibility, &repeats, &owners)?;
+        let live_events = LiveEvents::load(&store.snapshot(), visibility.limited_to_live_events());
+        let mut timeline = select(log, &filter, &visibility, &repeats, &owners, &live_events)?;
         let restored_at = store.raw().snapshot().get(store::GENERATION).map_or(0, |kv| kv.mod_revision);
         let spans_restore = timeline.entries.first().is_some_and(|entry| entry.revision < restored_at);
         timeline.warnings = warnings(outcome, dropped_at, spans_restore);
@@ -94,6 +96,7 @@ fn select(
     visibility: &Visibility,
     repeats: &Repeats,
     owners: &Owners,
+    live_events: &LiveEvents,
 ) -> io::Result<Timeline> {
     // Saves decoding most of the records.
     let quoted_name = filter.name.as_ref().filter(|_| filter.owner.is_none()).map(serde_json::to_string).transpose()?;
@@ -109,11 +112,17 @@ fn select(
             && !selected.contains_key(&header.revision)
             && quoted_name.as_ref().is_none_or(|name| record.body.contains(name));
         if is_candidate
-            && let Some(entry) = visibility.entry(record)
+            && let Some(mut entry) = visibility.entry(record)
             && (filter.matches_object(&entry.object) || is_owned(&entry))
         {
-            selected.insert(header.revision, (entry, record.body.len()));
-            bytes += record.body.len();
+            let mut length = record.body.len();
+            if !visibility.shows_values(header) {
+                hide_values(&mut entry, header, live_events);
+                // The limit must not reveal the length of what is hidden.
+                length = serde_json::to_vec(&entry).map_or(length, |json| json.len());
+            }
+            selected.insert(header.revision, (entry, length));
+            bytes += length;
         }
         while (selected.len() > filter.limit || bytes > MAX_RESPONSE_BYTES)
             && let Some((revision, (_, length))) = selected.pop_first()

@@ -9,7 +9,7 @@ use super::{capture::namespace_uid, filter::Filter, record::decode};
 use crate::{
     app::App,
     authz::{self, rbac::Attributes},
-    replicated_log::record::Record,
+    replicated_log::record::{Header, Record},
     request::user::Identity,
 };
 
@@ -28,14 +28,24 @@ impl Scopes {
     }
 }
 
-/// Grants by resource and namespace.
-pub struct Visibility(BTreeMap<String, BTreeMap<String, Grant>>);
+pub struct Visibility {
+    /// By resource and namespace.
+    records: BTreeMap<String, BTreeMap<String, Grant>>,
+    /// The namespaces whose Secrets the user may read.
+    secrets: BTreeMap<String, Grant>,
+}
 
 /// `None` is no restriction.
 #[derive(Default)]
 struct Grant {
     namespace_uid: Option<String>,
     name: Option<String>,
+}
+
+impl Grant {
+    fn covers_namespace(&self, header: &Header<'_>) -> bool {
+        self.namespace_uid.as_ref().is_none_or(|uid| uid == header.namespace_uid)
+    }
 }
 
 impl Visibility {
@@ -53,23 +63,55 @@ impl Visibility {
             }
             resources.insert(resource, grants);
         }
-        Ok(Visibility(resources))
+        let namespaces: BTreeSet<String> = resources.values().flat_map(BTreeMap::keys).cloned().collect();
+        Ok(Visibility { records: resources, secrets: secret_grants(app, user, namespaces).await? })
     }
 
     /// Decodes a record, if the user may see it.
     pub fn entry(&self, record: &Record<'_>) -> Option<Entry> {
-        let grant = self.0.get(record.header.resource)?.get(record.header.namespace)?;
-        if grant.namespace_uid.as_ref().is_some_and(|uid| uid != record.header.namespace_uid) {
+        let grant = self.records.get(record.header.resource)?.get(record.header.namespace)?;
+        if !grant.covers_namespace(&record.header) {
             return None;
         }
         decode(record).filter(|entry| grant.name.as_ref().is_none_or(|name| *name == entry.object.name))
     }
 
+    /// Whether the user may see all values of a record.
+    pub fn shows_values(&self, header: &Header<'_>) -> bool {
+        self.secrets.get(header.namespace).is_some_and(|grant| grant.covers_namespace(header))
+    }
+
+    /// The namespaces in which the user sees the messages of existing Events only.
+    pub fn limited_to_live_events(&self) -> impl Iterator<Item = &str> {
+        self.listable(EVENTS).into_iter().filter(move |namespace| !self.secrets.contains_key(*namespace))
+    }
+
     /// The namespaces of the scopes in which the user may list a resource.
     pub fn listable(&self, resource: &str) -> Vec<&str> {
-        let grants = self.0.get(resource).into_iter().flatten();
+        let grants = self.records.get(resource).into_iter().flatten();
         grants.filter(|(_, grant)| grant.name.is_none()).map(|(namespace, _)| namespace.as_str()).collect()
     }
+}
+
+/// The values of cluster-scoped objects and of deleted namespaces need the permission in all namespaces.
+async fn secret_grants(
+    app: &App,
+    user: &Identity,
+    namespaces: BTreeSet<String>,
+) -> Result<BTreeMap<String, Grant>, Status> {
+    let reads_all = authz::may_read_secrets(&app.authz, user, "").await?;
+    let mut grants = BTreeMap::new();
+    for namespace in namespaces {
+        if reads_all {
+            grants.insert(namespace, Grant::default());
+            continue;
+        }
+        let uid = namespace_uid(&app.storage.store.snapshot(), &namespace);
+        if uid.is_some() && authz::may_read_secrets(&app.authz, user, &namespace).await? {
+            grants.insert(namespace, Grant { namespace_uid: uid, name: None });
+        }
+    }
+    Ok(grants)
 }
 
 /// One user's access to one resource.

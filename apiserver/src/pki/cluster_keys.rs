@@ -6,14 +6,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{TokenKey, TrustState, authority, fingerprint, token, token_key, trust_file};
+use super::{
+    TokenKey, TrustState, authority, fingerprint,
+    token_files::{GivenSecrets, JoinSecrets},
+    token_key, trust_file,
+};
 use crate::{
     error::Error,
     storage::{encryption::EncryptedStore, keys},
     trust,
     util::{
         clock,
-        data_dir::{ENCRYPTION_KEY, JOIN_TOKEN, SERVER_TOKEN, SHARED_FILES, read},
+        data_dir::{ENCRYPTION_KEY, SERVER_TOKEN, SHARED_FILES, read, shared_path, stored_name},
     },
 };
 
@@ -74,7 +78,7 @@ pub fn missing_keys(data_dir: &Path) -> Result<Vec<&'static str>, Error> {
     let mut missing = Vec::new();
     for name in SHARED_FILES {
         let is_copy = trust_file_has_ca && CA_FILES.contains(&name);
-        if !is_copy && read(&data_dir.join(name))?.is_none() {
+        if !is_copy && read(&shared_path(data_dir, name))?.is_none() {
             missing.push(name);
         }
     }
@@ -110,15 +114,13 @@ pub fn generate_missing_keys(data_dir: &Path) -> Result<(), Error> {
     let tls_dir = data_dir.join("tls");
     let (ca, _) = authority::load(&tls_dir, &state, now)?;
     token_key(&tls_dir)?;
-    for name in [SERVER_TOKEN, JOIN_TOKEN] {
-        token(data_dir, name, &ca, state.former(), None)?;
-    }
-    Ok(())
+    JoinSecrets::load(data_dir, &ca, &state, &GivenSecrets::default(), now).map(drop)
 }
 
 fn check_files(data_dir: &Path, optional: &[&str]) -> Result<(), Error> {
     let files = missing_keys(data_dir)?;
     if files.iter().any(|name| !optional.contains(name)) {
+        let files = files.into_iter().map(stored_name).collect();
         return Err(KeyError::Missing { data_dir: data_dir.to_owned(), files }.into());
     }
     if trust_file::load(data_dir)?.authorities.is_none() {
@@ -147,9 +149,12 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::pki::{
-        Pki,
-        tests::{NOW, inputs},
+    use crate::{
+        pki::{
+            Pki,
+            tests::{NOW, inputs},
+        },
+        util::data_dir::JOIN_TOKEN,
     };
 
     fn load(dir: &TempDir) -> Pki {
@@ -167,7 +172,7 @@ mod tests {
     fn files_that_early_releases_lack_are_optional() {
         let (dir, _) = server();
         for name in [ENCRYPTION_KEY, SERVER_TOKEN] {
-            fs::remove_file(dir.path().join(name)).unwrap();
+            fs::remove_file(shared_path(dir.path(), name)).unwrap();
         }
         check_keys(dir.path()).unwrap();
         assert!(matches!(generate_missing_keys(dir.path()), Err(Error::MissingEncryptionKey { .. })));
@@ -184,14 +189,14 @@ mod tests {
     fn generates_only_what_is_missing() {
         for name in ["tls/ca.key", CA_CERTIFICATE, SERVICE_ACCOUNT_KEY, JOIN_TOKEN] {
             let (dir, old) = server();
-            fs::remove_file(dir.path().join(name)).unwrap();
+            fs::remove_file(shared_path(dir.path(), name)).unwrap();
             assert!(matches!(check_keys(dir.path()), Err(Error::Keys(KeyError::Missing { .. }))), "{name}");
             generate_missing_keys(dir.path()).unwrap();
             check_keys(dir.path()).unwrap();
             let new = load(&dir);
             assert_eq!(new.ca_pem != old.ca_pem, CA_FILES.contains(&name), "{name}");
             assert_eq!(new.own_clients != old.own_clients, CA_FILES.contains(&name), "{name}");
-            assert_eq!(new.join_token.secret != old.join_token.secret, name == JOIN_TOKEN, "{name}");
+            assert_eq!(new.join_secrets.agent.secret != old.join_secrets.agent.secret, name == JOIN_TOKEN, "{name}");
         }
     }
 

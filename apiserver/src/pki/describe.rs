@@ -41,6 +41,7 @@ impl Pki {
             groups,
             expires: rfc3339(parsed.validity().not_after.timestamp()),
             revoked: false,
+            members: Vec::new(),
         })
     }
 

@@ -4,13 +4,14 @@ use std::{fmt::Display, path::Path, sync::Arc};
 
 use ring::signature::KeyPair as _;
 use rustls::{
-    RootCertStore, ServerConfig,
+    ServerConfig,
     pki_types::{
         CertificateDer, PrivateKeyDer,
         pem::{PemObject, SectionKind},
     },
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
+use tls_verify::ClientVerifier;
 
 use super::{Pki, TokenKey};
 use crate::{error::Error, standalone::CredentialFiles};
@@ -76,14 +77,8 @@ impl<'a> PemFile<'a> {
     }
 
     fn client_verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-        let mut roots = RootCertStore::empty();
-        for certificate in self.certificates()? {
-            roots.add(certificate).map_err(|error| self.error(error))?;
-        }
-        WebPkiClientVerifier::builder_with_provider(roots.into(), utils::tls::provider().into())
-            .allow_unauthenticated()
-            .build()
-            .map_err(|error| self.error(error))
+        let verifier = ClientVerifier::new(self.certificates()?, Vec::new()).map_err(|error| self.error(error))?;
+        Ok(Arc::new(verifier.optional()))
     }
 
     /// Checks that the file holds `key` and no other. Certificates, public keys and private keys all embed the public

@@ -5,7 +5,10 @@ use std::path::Path;
 use super::TrustState;
 use crate::{
     error::Error,
-    util::data_dir::{create_dir, read, write},
+    util::{
+        clock,
+        data_dir::{create_dir, read, write},
+    },
 };
 
 pub const FILE: &str = "tls/trust.json";
@@ -17,13 +20,18 @@ pub fn load(data_dir: &Path) -> Result<TrustState, Error> {
     serde_json::from_str(&text).map_err(|_| Error::Damaged { path, problem: "it cannot be parsed".into() })
 }
 
-/// Replaces the copy, unless it is newer than `state`.
+/// Replaces the copy, unless it is newer than `state`. If it has revocations that `state` lacks, it keeps them and
+/// becomes the next version, which the server then writes back to the store.
 pub fn update(data_dir: &Path, state: &TrustState) -> Result<(), Error> {
     let current = load(data_dir)?;
     if current == *state || current.version > state.version {
         return Ok(());
     }
-    save(data_dir, state)
+    let mut merged = state.clone().merged(current, clock::seconds());
+    if merged != *state {
+        merged.version += 1;
+    }
+    save(data_dir, &merged)
 }
 
 pub fn save(data_dir: &Path, state: &TrustState) -> Result<(), Error> {

@@ -1,15 +1,20 @@
 //! The cluster's revocations and CAs, and the steps of a CA rotation. Pure.
 
-use std::{collections::BTreeMap, iter, mem};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter, mem,
+};
 
-use api::cluster_api::Step;
+use api::{cluster_api::Step, meta::time::rfc3339};
 use serde::{Deserialize, Serialize};
 use tls_verify::clients::ClientPolicy;
 
-use super::{Leaf, fingerprint};
+use super::{CredentialRotation, Leaf, TokenState, fingerprint};
 
 /// A client that knows only an older CA needs one cross-certificate per rotation since. rustls follows at most six.
 const MAX_CROSS_CERTIFICATES: usize = 4;
+/// Keeps their digests under half a megabyte. The tokens of the oldest have most likely expired.
+const MAX_REMOVED_NODES: usize = 4096;
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustState {
@@ -19,6 +24,18 @@ pub struct TrustState {
     pub revoked: BTreeMap<String, String>,
     /// `None` until the first rotation: the only CA is then that of `ca.crt` and `ca.key`.
     pub authorities: Option<Authorities>,
+    /// The IDs of the ServiceAccount signing keys that were revoked.
+    #[serde(default, rename = "revokedSigningKeys")]
+    pub revoked_signing_keys: BTreeSet<String>,
+    /// When each node was removed, in Unix seconds, by the digest of its node secret.
+    #[serde(default, rename = "removedNodes")]
+    pub removed_nodes: BTreeMap<String, i64>,
+    /// The join tokens that were replaced or ended.
+    #[serde(default)]
+    pub tokens: TokenState,
+    /// The rotations of all credentials.
+    #[serde(default, rename = "credentialRotation")]
+    pub credential_rotation: CredentialRotation,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,6 +91,32 @@ impl TrustState {
         ClientPolicy::new(signer, self.revoked.keys().cloned().collect())
     }
 
+    /// Returns the state with the higher version, or else this one, with all that the other has ended.
+    pub fn merged(self, other: TrustState, now: i64) -> TrustState {
+        let (mut newer, older) = if other.version > self.version { (other, self) } else { (self, other) };
+        // The newer state may have dropped the expired certificates on purpose.
+        let now = rfc3339(now);
+        newer.revoked.extend(older.revoked.into_iter().filter(|(_, expires)| *expires >= now));
+        newer.add_removed_nodes(older.removed_nodes);
+        newer.revoked_signing_keys.extend(older.revoked_signing_keys);
+        newer.tokens.merge(&older.tokens);
+        newer.credential_rotation.merge(&older.credential_rotation);
+        newer
+    }
+
+    /// Keeps the latest removals, so that a merge does not bring back what a newer state has dropped.
+    pub fn add_removed_nodes(&mut self, removed: impl IntoIterator<Item = (String, i64)>) {
+        for (digest, time) in removed {
+            let latest = self.removed_nodes.entry(digest).or_insert(time);
+            *latest = time.max(*latest);
+        }
+        while self.removed_nodes.len() > MAX_REMOVED_NODES
+            && let Some(oldest) = self.removed_nodes.iter().min_by_key(|(_, time)| **time).map(|(it, _)| it.clone())
+        {
+            self.removed_nodes.remove(&oldest);
+        }
+    }
+
     /// Begins a rotation from `current` to `new`, which is cross-signed by it.
     pub fn begin(&mut self, current: Ca, mut new: Ca, now: i64) {
         new.cross_certificates.extend_from_slice(&current.cross_certificates);
@@ -88,9 +131,10 @@ impl TrustState {
 
     /// Takes the next step of a rotation in progress.
     pub fn advance(&mut self) {
-        let Some(Authorities { step, signer, other, former, .. }) = &mut self.authorities else { return };
+        let Some(Authorities { step, started, signer, other, former, .. }) = &mut self.authorities else { return };
         match (*step, other.take()) {
             (Step::Trust, Some(new)) => {
+                self.tokens.replace_ca(*started);
                 former.extend(fingerprint(&signer.root.certificate));
                 (*step, *other) = (Step::Sign, Some(mem::replace(signer, new)));
             }
@@ -133,6 +177,33 @@ mod tests {
             assert!(!state.abort());
             assert_eq!(summary(&state), expected);
         }
+    }
+
+    #[test]
+    fn merge_has_the_newer_ca_and_all_unexpired_revocations() {
+        let state = |version, name: &str| {
+            let mut state = TrustState { version, ..TrustState::default() };
+            state.begin(ca(name), ca("next"), 0);
+            state.revoked.insert(name.into(), rfc3339(200));
+            state.revoked.insert(format!("expired {name}"), rfc3339(50));
+            state.revoked_signing_keys.insert(name.into());
+            state
+        };
+        for merged in [state(1, "a").merged(state(2, "b"), 100), state(2, "b").merged(state(1, "a"), 100)] {
+            assert_eq!((merged.version, summary(&merged).1), (2, "b"));
+            assert_eq!(Vec::from_iter(merged.revoked.keys()), ["a", "b", "expired b"]);
+            assert_eq!(Vec::from_iter(&merged.revoked_signing_keys), ["a", "b"]);
+        }
+    }
+
+    #[test]
+    fn merge_keeps_the_limit_of_removed_nodes() {
+        let mut older = TrustState::default();
+        older.add_removed_nodes((0..MAX_REMOVED_NODES).map(|number| (number.to_string(), number as i64)));
+        let mut newer = TrustState { version: 1, ..older.clone() };
+        newer.add_removed_nodes([("latest".to_owned(), i64::MAX)]);
+        assert!(newer.removed_nodes.contains_key("latest") && !newer.removed_nodes.contains_key("0"));
+        assert!(older.merged(newer.clone(), 0) == newer);
     }
 
     #[test]

@@ -14,6 +14,7 @@ use crate::{
     app::App,
     authn::{BoundObjects, Claims, Reference, TokenOptions, sign},
     pki::TokenKey,
+    trust::credentials::refusals,
     util::{self, clock},
 };
 
@@ -29,6 +30,10 @@ pub fn run(app: &App, change: &mut Change<'_>) -> Result<(), Status> {
         return Ok(());
     }
     if change.new.pointer("/data/token").is_some() {
+        return Ok(());
+    }
+    // The rotation's last step fills it in.
+    if refusals::withholds_tokens(&app.pki().state) {
         return Ok(());
     }
     let namespace = meta::namespace(&change.new);

@@ -42,6 +42,8 @@ pub enum Route {
     /// The status of encryption at rest.
     Encryption,
     RotateEncryption,
+    /// A peer's new key encryption key.
+    EncryptionKey,
     /// The service account signing keys.
     Signing,
     RotateSigning,
@@ -52,10 +54,17 @@ pub enum Route {
     /// Lists client certificates.
     Certificates,
     RevokeCertificates,
+    /// Revokes the credentials of a node, or of a removed server.
+    RevokeMachine,
+    /// Revokes the credentials of the calling machine.
+    Leave,
     /// The status of a CA rotation.
     Ca,
     /// Advances a CA rotation.
     RotateCa,
+    /// The status of a rotation of all credentials.
+    Credentials,
+    RotateCredentials,
     /// Gives a node the trusted CAs and the revocations.
     NodeTrust,
     /// Tells a node which Secrets of its ingress have not changed.
@@ -90,6 +99,7 @@ pub enum Route {
     CreateToken,
     /// Rotates the permanent join token.
     RotateToken,
+    RotateServerToken,
     /// Revokes a join token.
     Token {
         id: String,
@@ -166,6 +176,7 @@ impl Route {
         matches!(
             self,
             Route::Join
+                | Route::Leave
                 | Route::NodeTrust
                 | Route::IngressSecrets
                 | Route::Registries
@@ -177,6 +188,7 @@ impl Route {
                 | Route::RaftSnapshot
                 | Route::HistoryReplication
                 | Route::TrashReplication
+                | Route::EncryptionKey
                 | Route::UpgradeSync
                 | Route::DownloadBinary { .. }
         )
@@ -380,10 +392,14 @@ fn minik8s_route(method: &Method, path: &str) -> Result<Route, Status> {
         paths::MANIFESTS => (method == Method::GET).then_some(Route::Manifests).or(put(Route::RestoreManifests)),
         paths::ENCRYPTION => read(Route::Encryption),
         paths::ROTATE_ENCRYPTION => post(Route::RotateEncryption),
+        paths::ENCRYPTION_KEY => post(Route::EncryptionKey),
         paths::SIGNING => read(Route::Signing),
         paths::ROTATE_SIGNING => post(Route::RotateSigning),
         paths::CERTIFICATES => read(Route::Certificates).or(post(Route::RevokeCertificates)),
         paths::CA => read(Route::Ca).or(post(Route::RotateCa)),
+        paths::CREDENTIALS => read(Route::Credentials).or(post(Route::RotateCredentials)),
+        paths::REVOKE_MACHINE => post(Route::RevokeMachine),
+        paths::LEAVE => post(Route::Leave),
         paths::NODE_TRUST => post(Route::NodeTrust),
         paths::INGRESS_SECRETS => post(Route::IngressSecrets),
         paths::REGISTRIES => post(Route::Registries),
@@ -393,6 +409,7 @@ fn minik8s_route(method: &Method, path: &str) -> Result<Route, Status> {
         paths::SERVERS => post(Route::Servers),
         paths::TOKENS => read(Route::Tokens).or(post(Route::CreateToken)),
         paths::ROTATE_TOKEN => post(Route::RotateToken),
+        paths::ROTATE_SERVER_TOKEN => post(Route::RotateServerToken),
         paths::HISTORY => read(Route::History),
         paths::HISTORY_PODS => read(Route::HistoryPods),
         paths::HISTORY_LOG => read(Route::HistoryLog),
@@ -617,6 +634,7 @@ mod tests {
             ("POST", "/minik8s/v1/tokens", "CreateToken"),
             ("DELETE", "/minik8s/v1/tokens", "405"),
             ("POST", "/minik8s/v1/tokens/rotate", "RotateToken"),
+            ("POST", "/minik8s/v1/tokens/rotate-server", "RotateServerToken"),
             ("DELETE", "/minik8s/v1/tokens/abc", "Token { id: \"abc\" }"),
             ("GET", "/minik8s/v1/tokens/abc", "405"),
             ("POST", "/minik8s/v1/raft", "Raft"),

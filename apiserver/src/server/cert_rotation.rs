@@ -13,14 +13,13 @@ use tokio::sync::watch;
 use crate::{
     app::App,
     cidrs::Network,
-    cluster::join_tokens,
     config::{Config, DEFAULT_CLUSTER_DOMAIN},
     error::Error,
-    pki::{self, Pki, tls_configs::TlsConfigs, trust_file},
+    pki::{self, Pki, tls_configs::TlsConfigs, token_files::GivenSecrets, trust_file},
     server::host_names,
     storage::{encryption::EncryptedStore, keys},
     trust,
-    util::{clock, data_dir},
+    util::clock,
 };
 
 /// How often certificates are checked for renewal, by the wall clock. They are renewed months before they expire.
@@ -69,7 +68,7 @@ pub fn load(config: &Config, network: &Network, store: &EncryptedStore) -> Resul
         data_dir: &config.data_dir,
         sans: sans.into_iter().collect(),
         url: format!("https://{}", SocketAddr::new(kubeconfig_ip, network.advertised.port)),
-        token: config.token.as_deref(),
+        secrets: GivenSecrets { token: config.token.as_deref(), shared: config.access.shared_secrets.clone() },
         now: clock::seconds(),
     };
     let pki = Pki::load(&inputs)?;
@@ -93,7 +92,7 @@ fn local_addresses(network: &Network) -> Vec<String> {
         .collect()
 }
 
-/// Renews certificates, and applies revocations and CA rotations, until the store closes.
+/// Renews certificates and token files, and applies revocations and CA rotations, until the store closes.
 pub async fn renew(app: Arc<App>, config: Config, tls: watch::Sender<TlsConfigs>) {
     let (network, store, key) = (app.cluster.network, &app.storage.store, keys::Range::key(keys::TRUST_STATE.into()));
     let mut last_check = Observation::take(&network);
@@ -108,8 +107,12 @@ pub async fn renew(app: Arc<App>, config: Config, tls: watch::Sender<TlsConfigs>
             app.trust.sessions.enforce(state.client_policy());
         }
         let now = Observation::take(&network);
-        if changed.is_some() || is_due(&last_check, &now) {
-            match rewrite_lost_tokens(&config, &applied, store).and_then(|()| load(&config, &network, store)) {
+        // A running server knows its secrets, so the loss of their files need not stop its renewals.
+        if let Err(error) = applied.join_secrets.write(&config.data_dir, now.time) {
+            tracing::warn!(%error, "failed to renew the token files; retrying in a minute");
+        }
+        if (changed.is_some() || is_due(&last_check, &now)) && !is_removed(store) {
+            match load(&config, &network, store) {
                 Ok((pki, renewed)) => {
                     tls.send_replace(renewed);
                     app.trust.replace(pki);
@@ -124,16 +127,10 @@ pub async fn renew(app: Arc<App>, config: Config, tls: watch::Sender<TlsConfigs>
     }
 }
 
-/// A running server knows its tokens, so the loss of their files need not stop its renewals.
-fn rewrite_lost_tokens(config: &Config, pki: &Pki, store: &EncryptedStore) -> Result<(), Error> {
-    let join_token = join_tokens::permanent_token(store, pki).unwrap_or_else(|_| pki.join_token.clone());
-    for (name, token) in [(data_dir::JOIN_TOKEN, &join_token), (data_dir::SERVER_TOKEN, &pki.server_token)] {
-        let path = config.data_dir.join(name);
-        if data_dir::read(&path)?.is_none() {
-            data_dir::write(&path, format!("{token}\n").as_bytes())?;
-        }
-    }
-    Ok(())
+/// With an external etcd, a removed server still sees the revocation of its certificates, and must not replace them.
+fn is_removed(store: &EncryptedStore) -> bool {
+    let store = store.raw();
+    store.snapshot().members().get(&store.status().member_id).is_some_and(|info| info.removed)
 }
 
 /// The wall-clock time and this machine's addresses, including its names.

@@ -3,18 +3,19 @@
 //! - [`EncryptedStore`] wraps the store, and `snapshot` reads plaintext from it
 //! - `envelope`: the format of an encrypted value
 //! - `key_ring`: the stored data keys; `key_file`: the key encryption key (KEK)
+//! - `kek`, `rewrap`: replacing the KEK
 //! - [`rotate`]: key rotation and re-encryption; `status`: its progress
 //!
 //! Invariant: the key record at a revision has every key that values at that revision use. An encrypted write is
 //! guarded by the record's revision, so it cannot land with a retired key.
 //!
-//! Invariant: the KEK never leaves its file and this process's memory.
+//! Invariant: the KEK is never in the store, and a former KEK opens nothing at the store's latest revision.
 
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
+    sync::Arc,
     time::Duration,
 };
 
@@ -33,15 +34,23 @@ use crate::{
 };
 
 mod envelope;
+mod kek;
 mod key_file;
 mod key_ring;
+mod rewrap;
 pub mod rotate;
 mod snapshot;
 mod status;
 
+pub use key_file::{
+    FORMER_KEYS, RawKey, accept_join_files, encryption_key_of, encryption_keys, install_encryption_key,
+    settle_encryption_key,
+};
+pub use rewrap::rewrap_store;
 pub use snapshot::PlainSnapshot;
 
 use envelope::{Form, KEY_LEN, Key, KeyId};
+use key_file::KeyFiles;
 use key_ring::{KeyMaterial, Record};
 
 /// A key is rotated automatically after this many revisions. Random 96-bit nonces are safe for 2^32 encryptions per key
@@ -51,12 +60,15 @@ const MAX_WRITES_PER_KEY: u64 = 1 << 31;
 /// The store, with transparent encryption of the configured resources.
 pub struct EncryptedStore {
     store: Store,
-    key_file: PathBuf,
-    /// The KEK, once its file exists.
-    kek: OnceLock<Key>,
+    data_dir: PathBuf,
+    /// The KEKs, as they are on disk.
+    files: RwLock<KeyFiles>,
+    /// Held while `files` is changed, so that readers do not wait for the disk.
+    writing_files: Mutex<()>,
     /// The resources to encrypt, such as `secrets` or `deployments.apps`. Only built-in ones are accepted.
     resources: BTreeSet<String>,
-    keyring: RwLock<Arc<Keyring>>,
+    /// `None` until the record is first read.
+    keyring: RwLock<Option<Arc<Keyring>>>,
     decrypt_cache: DecryptCache,
     /// Wakes the rotation task when the primary key has reached its usage limit.
     rotation_due: Notify,
@@ -64,11 +76,12 @@ pub struct EncryptedStore {
     last_error: Mutex<Option<String>>,
 }
 
-/// The key record at a revision, with the unwrapped keys. Empty at revision 0.
-#[derive(Default)]
+/// The key record at a revision, with the unwrapped keys.
 struct Keyring {
     revision: Revision,
     record: Record,
+    /// The KEK that wraps all records at this revision.
+    kek: RawKey,
     /// Includes retired keys, which older revisions may need.
     keys: BTreeMap<KeyId, Arc<Key>>,
 }
@@ -83,14 +96,11 @@ pub struct Sealed {
 impl EncryptedStore {
     /// Decryption works at once if the key file exists, and otherwise after [`EncryptedStore::initialize`].
     pub fn new(store: Store, data_dir: &Path, encrypt: &[String]) -> Result<Self, Error> {
-        let kek = OnceLock::new();
-        if let Some(key) = key_file::read(data_dir)? {
-            kek.get_or_init(|| Key::new(&key));
-        }
         Ok(Self {
             store,
-            key_file: data_dir.join(data_dir::ENCRYPTION_KEY),
-            kek,
+            data_dir: data_dir.to_owned(),
+            files: RwLock::new(KeyFiles::load(data_dir)?),
+            writing_files: Mutex::new(()),
             resources: resources(encrypt)?,
             keyring: RwLock::default(),
             decrypt_cache: DecryptCache::default(),
@@ -104,33 +114,49 @@ impl EncryptedStore {
         let record_key = keys::ENCRYPTION.as_bytes();
         let snapshot = self.store.snapshot();
         if snapshot.get(record_key).is_none() {
-            let kek = match self.kek.get() {
-                Some(kek) => kek,
-                None => {
-                    let key = key_file::generate(data_dir)?;
-                    self.kek.get_or_init(|| Key::new(&key))
-                }
-            };
-            create_first_key(&self.store, &snapshot, kek).await?;
+            let old = self.files.read().clone();
+            let kek = old.current.unwrap_or_else(util::random::bytes);
+            let files = old.clone().with_current(&kek);
+            files.save(&old, data_dir)?;
+            *self.files.write() = files;
+            create_first_key(&self.store, &snapshot, &Key::new(&kek)).await?;
         }
         let snapshot = self.store.snapshot();
         if snapshot.get(record_key).is_none() {
             return Err(retryable("the record has not been replicated to this server yet".into()));
         }
-        self.check_key()
+        self.check_key()?;
+        if self.keyring(&snapshot).is_err() {
+            return Err(self.wrong_key("has replaced the key that encrypted the keys in the store"));
+        }
+        // A staged key works where it is, so a full disk does not prevent the start.
+        if let Err(status) = self.update_files(|files, _| Ok(files)) {
+            tracing::warn!(error = status.message, "failed to update the key encryption key's files");
+        }
+        Ok(())
     }
 
-    /// Fails if this replica has keys that the key file does not decrypt.
+    /// Fails if this replica has keys that no KEK decrypts. One that has not caught up may still use a former KEK.
     pub fn check_key(&self) -> Result<(), Error> {
         let snapshot = self.store.snapshot();
         let Some(kv) = snapshot.get(keys::ENCRYPTION.as_bytes()) else { return Ok(()) };
-        let kek = self.kek.get().ok_or_else(|| Error::MissingEncryptionKey { path: self.key_file.clone() })?;
+        let files = self.files.read();
+        if files.current.is_none() {
+            return Err(Error::MissingEncryptionKey { path: self.key_file() });
+        }
         let record = parse_record(kv).map_err(|detail| Error::Encryption { problem: detail })?;
-        if record.unwrap(kek).is_none() {
-            let detail = "is not the key that encrypted the keys in the store";
-            return Err(Error::EncryptionKey { path: self.key_file.clone(), problem: detail });
+        if files.key_of(&record).is_none() {
+            return Err(self.wrong_key("is not the key that encrypted the keys in the store"));
         }
         Ok(())
+    }
+
+    fn wrong_key(&self, problem: &'static str) -> Error {
+        Error::EncryptionKey { path: self.key_file(), problem }
+    }
+
+    fn key_file(&self) -> PathBuf {
+        self.data_dir.join(data_dir::ENCRYPTION_KEY)
     }
 
     /// The underlying store, for membership and snapshots. Values may be encrypted.
@@ -206,55 +232,92 @@ impl EncryptedStore {
 
     /// Looks up a data key, reloading the record if a peer has just created it.
     fn key(&self, id: KeyId) -> Result<Option<Arc<Key>>, Status> {
-        if let Some(key) = self.cached_keyring().keys.get(&id) {
-            return Ok(Some(key.clone()));
+        if let Some(key) = self.cached_keyring().and_then(|ring| ring.keys.get(&id).cloned()) {
+            return Ok(Some(key));
         }
         Ok(self.keyring(&self.store.snapshot())?.keys.get(&id).cloned())
     }
 
-    fn cached_keyring(&self) -> Arc<Keyring> {
+    fn cached_keyring(&self) -> Option<Arc<Keyring>> {
         self.keyring.read().clone()
     }
 
     /// Returns the keys as of a snapshot or later.
     fn keyring(&self, snapshot: &Snapshot) -> Result<Arc<Keyring>, Status> {
         let cached = self.cached_keyring();
-        let missing = || match cached.revision {
-            0 => starting(),
-            _ => Status::internal(format!("the store has lost {}: restore a snapshot", keys::ENCRYPTION)),
+        let Some(kv) = snapshot.get(keys::ENCRYPTION.as_bytes()) else {
+            return Err(match cached {
+                None => starting(),
+                Some(_) => Status::internal(format!("the store has lost {}: restore a snapshot", keys::ENCRYPTION)),
+            });
         };
-        let kv = snapshot.get(keys::ENCRYPTION.as_bytes()).ok_or_else(missing)?;
-        if cached.revision >= kv.mod_revision {
-            return Ok(cached);
+        if let Some(ring) = cached.as_ref().filter(|ring| ring.revision >= kv.mod_revision) {
+            return Ok(Arc::clone(ring));
         }
         let record = parse_record(kv).map_err(Status::internal)?;
-        let wrong_kek = || Status::internal(format!("{} cannot decrypt {}", self.key_file.display(), keys::ENCRYPTION));
-        let unwrapped = record.unwrap(self.kek()?).ok_or_else(wrong_kek)?;
-        let mut keys = cached.keys.clone();
-        keys.extend(unwrapped.into_iter().map(|(id, key)| (id, Arc::new(key))));
-        let loaded = Arc::new(Keyring { revision: kv.mod_revision, record, keys });
-        let mut current = self.keyring.write();
-        if current.revision < loaded.revision {
-            *current = loaded;
+        let kek = self.kek_of(&record)?;
+        if !self.files.read().is_live(&kek) {
+            let message = "this server's replica is older than its key encryption key";
+            return Err(Status::service_unavailable(message).retry_after(1));
         }
-        Ok(current.clone())
+        let mut keys = cached.map(|ring| ring.keys.clone()).unwrap_or_default();
+        keys.extend(record.unwrap(&Key::new(&kek)).into_iter().flatten().map(|(id, key)| (id, Arc::new(key))));
+        let loaded = Arc::new(Keyring { revision: kv.mod_revision, record, kek, keys });
+        let mut current = self.keyring.write();
+        current.take_if(|ring| ring.revision < loaded.revision);
+        Ok(Arc::clone(current.get_or_insert(loaded)))
     }
 
-    /// Encrypts a secret with the KEK, bound to `name`.
+    /// Encrypts a secret with the KEK, bound to `name`. For the store, use [`EncryptedStore::wrap_record`], unless the
+    /// write compares the revision of an existing record that was read before this call.
     pub fn wrap(&self, name: &str, secret: &[u8]) -> Result<String, Status> {
-        let mut wrapped = Vec::new();
-        self.kek()?.encrypt(&mut wrapped, util::random::bytes(), name.as_bytes(), secret);
-        Ok(BASE64_STANDARD.encode(wrapped))
+        Ok(wrap_with(&self.kek_at(&self.store.snapshot())?, name, secret))
     }
 
-    /// Reverses [`EncryptedStore::wrap`].
-    pub fn unwrap_secret(&self, name: &str, wrapped: &str) -> Result<Vec<u8>, Status> {
-        let secret = unwrap_with(self.kek()?, name, wrapped);
-        secret.ok_or_else(|| Status::internal(format!("{} cannot decrypt the {name}", self.key_file.display())))
+    /// Like [`EncryptedStore::wrap`], with the condition that the KEK has not been replaced. The record needs a row in
+    /// `rewrap`.
+    pub fn wrap_record(&self, name: &str, secret: &[u8]) -> Result<Sealed, Status> {
+        let snapshot = self.store.snapshot();
+        let equals = snapshot.get(keys::ENCRYPTION.as_bytes()).map_or(0, |kv| kv.mod_revision);
+        let guard = Compare::ModRevision { key: Bytes::from_static(keys::ENCRYPTION.as_bytes()), equals };
+        Ok(Sealed { value: wrap_with(&self.kek_at(&snapshot)?, name, secret).into(), guard: Some(guard) })
     }
 
-    fn kek(&self) -> Result<&Key, Status> {
-        self.kek.get().ok_or_else(starting)
+    /// Reverses [`EncryptedStore::wrap`] for a secret that was read from `snapshot`.
+    pub fn unwrap_secret(&self, snapshot: &Snapshot, name: &str, wrapped: &str) -> Result<Vec<u8>, Status> {
+        unwrap_with(&self.kek_at(snapshot)?, name, wrapped).ok_or_else(|| self.cannot_decrypt(name))
+    }
+
+    /// Reverses [`EncryptedStore::wrap`] for a secret that is kept outside the store, so that any KEK may wrap it.
+    pub fn unwrap_external(&self, name: &str, wrapped: &str) -> Result<Vec<u8>, Status> {
+        let secret = self.files.read().all().find_map(|kek| unwrap_with(&Key::new(kek), name, wrapped));
+        secret.ok_or_else(|| self.cannot_decrypt(name))
+    }
+
+    /// Returns the KEK that wraps the records of a snapshot.
+    fn kek_at(&self, snapshot: &Snapshot) -> Result<Key, Status> {
+        let Some(kv) = snapshot.get(keys::ENCRYPTION.as_bytes()) else {
+            let current = self.files.read().current;
+            return current.as_ref().map(Key::new).ok_or_else(starting);
+        };
+        let ring = self.keyring(snapshot)?;
+        if ring.revision == kv.mod_revision {
+            return Ok(Key::new(&ring.kek));
+        }
+        // The ring has changed since the snapshot was taken, and its KEK may have too.
+        Ok(Key::new(&self.kek_of(&parse_record(kv).map_err(Status::internal)?)?))
+    }
+
+    fn kek_of(&self, record: &Record) -> Result<RawKey, Status> {
+        let files = self.files.read();
+        if files.current.is_none() {
+            return Err(starting());
+        }
+        files.key_of(record).ok_or_else(|| self.cannot_decrypt("data keys"))
+    }
+
+    fn cannot_decrypt(&self, name: &str) -> Status {
+        Status::internal(format!("{} cannot decrypt the {name}", self.key_file().display()))
     }
 
     pub fn encrypted_resources(&self) -> &BTreeSet<String> {
@@ -314,6 +377,17 @@ pub fn decryptor(
 /// Like [`EncryptedStore::unwrap_secret`], for a closed store, with the content of its key file.
 pub fn unwrap_with_key_file(content: &[u8], name: &str, wrapped: &str) -> Option<Vec<u8>> {
     unwrap_with(&Key::new(&key_file::parse(content)?), name, wrapped)
+}
+
+/// Like [`EncryptedStore::wrap`], for a closed store, with the content of its key file.
+pub fn wrap_with_key_file(content: &[u8], name: &str, secret: &[u8]) -> Option<String> {
+    Some(wrap_with(&Key::new(&key_file::parse(content)?), name, secret))
+}
+
+fn wrap_with(kek: &Key, name: &str, secret: &[u8]) -> String {
+    let mut wrapped = Vec::new();
+    kek.encrypt(&mut wrapped, util::random::bytes(), name.as_bytes(), secret);
+    BASE64_STANDARD.encode(wrapped)
 }
 
 fn unwrap_with(kek: &Key, name: &str, wrapped: &str) -> Option<Vec<u8>> {

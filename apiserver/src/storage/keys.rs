@@ -16,10 +16,10 @@ pub const ENCRYPTION: &str = "/minik8s/encryption/keys";
 /// The prefix of the records of which machine owns a node name. Not the Node objects.
 pub const NODE_RECORDS: &str = "/minik8s/nodes/";
 
-/// Expiring join tokens.
+/// The join tokens that an administrator has created.
 pub const TOKENS: &str = "/minik8s/tokens/";
 
-/// The nonce of the latest rotation of the permanent join token, from which servers derive its secret.
+/// The nonce of the latest rotation of a permanent agent token, for releases that do not read it from the trust state.
 pub const JOIN_TOKEN_ROTATION: &str = "/minik8s/join-token";
 
 /// The service account signing key record.
@@ -30,6 +30,9 @@ pub const TRUST_STATE: &str = "/minik8s/trust/state";
 
 /// The prefix of the records of which servers and nodes have applied [`TRUST_STATE`].
 pub const TRUST_CONFIRMATIONS: &str = "/minik8s/trust/confirmed/";
+
+/// Exists from a restore until the token Secrets of revoked signing keys have new tokens.
+pub const OUTDATED_TOKEN_SECRETS: &str = "/minik8s/outdated-token-secrets";
 
 /// The prefix of the known client certificates, by serial number.
 pub const CERTIFICATES: &str = "/minik8s/certificates/";

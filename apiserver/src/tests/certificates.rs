@@ -4,7 +4,7 @@ use api::cluster_api::paths;
 
 use super::{network::https, *};
 
-fn admin(cluster: &Cluster) -> pki::Leaf {
+pub fn admin(cluster: &Cluster) -> pki::Leaf {
     let dir = cluster.server.kubeconfig_path().with_file_name("tls");
     let file = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
     pki::Leaf { certificate: file("admin.crt"), key: file("admin.key") }
@@ -20,7 +20,7 @@ async fn is_cut_off(watch: Response<Body>) -> bool {
 }
 
 /// Polls a path until its response meets a condition.
-async fn wait_for(cluster: &Cluster, path: &str, condition: fn(&Value) -> bool) -> Value {
+pub async fn wait_for(cluster: &Cluster, path: &str, condition: fn(&Value) -> bool) -> Value {
     let poll = async {
         loop {
             let body = cluster.get(path, "application/json").await.body;

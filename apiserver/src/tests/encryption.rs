@@ -35,7 +35,7 @@ async fn store() -> Store {
 pub(super) fn peer_data_dir(cluster: &Cluster) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("tls")).unwrap();
-    for file in data_dir::SHARED_FILES {
+    for file in data_dir::SHARED_FILES.map(data_dir::stored_name) {
         std::fs::copy(cluster.dir.path().join(file), dir.path().join(file)).unwrap();
     }
     dir
@@ -491,7 +491,7 @@ async fn rotation_resumes_after_restart() {
 #[tokio::test]
 async fn start_on_a_used_store_generates_no_key() {
     let cluster = Cluster::start().await;
-    for file in data_dir::SHARED_FILES {
+    for file in data_dir::SHARED_FILES.map(data_dir::stored_name) {
         let dir = peer_data_dir(&cluster);
         std::fs::remove_file(dir.path().join(file)).unwrap();
         let error = Server::start(config(&dir), cluster.raw().clone()).await.err().expect(file).to_string();

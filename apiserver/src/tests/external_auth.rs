@@ -9,7 +9,10 @@ use base64::{
 use parking_lot::Mutex;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 
-use super::{webhooks::serve, *};
+use super::{
+    webhooks::{respond, serve},
+    *,
+};
 use crate::{
     authn::Peer,
     endpoints::filters,
@@ -161,6 +164,46 @@ async fn authenticates_oidc_tokens() {
         .await;
         assert_eq!(get_with_token(&cluster, &ada, "/api").await.code, code, "from flags");
         assert_eq!(get_with_token(&cluster, "", "/livez").await.code, 401);
+    }
+}
+
+#[tokio::test]
+async fn resolves_distributed_groups_or_rejects_the_token() {
+    let (mut tasks, signer) = (JoinSet::new(), Arc::new(Signer::new()));
+    let claims = |issuer: &str| json!({"iss": issuer, "sub": "ada", "aud": "kubectl", "exp": clock::seconds() + 600});
+    let served_signer = signer.clone();
+    let (client_config, _) = respond(&mut tasks, move |parts, _| {
+        let issuer = format!("https://{}", parts.headers["host"].to_str().unwrap());
+        let mut groups = claims(&issuer);
+        groups["groups"] = json!(["system:masters"]);
+        let has_token = parts.headers.get("authorization").is_some_and(|value| value == "Bearer s3cret");
+        let body = match parts.uri.path() {
+            "/keys" => served_signer.keys().to_string(),
+            "/groups" if has_token => served_signer.token(&groups),
+            "/forged" => Signer::new().token(&groups),
+            _ => json!({"issuer": issuer, "jwks_uri": format!("{issuer}/keys")}).to_string(),
+        };
+        async { Response::new(Body::from(body)) }
+    })
+    .await;
+    let (issuer, ca_pem) = url_and_ca(&client_config);
+    let ca_file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&ca_file, ca_pem).unwrap();
+    let oidc = crate::OidcOptions {
+        issuer_url: issuer.clone(),
+        client_id: "kubectl".to_owned(),
+        ca_file: Some(ca_file.path().to_owned()),
+        username_claim: "sub".to_owned(),
+        groups_claim: "groups".to_owned(),
+        signing_algs: vec!["ES256".to_owned()],
+        ..Default::default()
+    };
+    let cluster = Cluster::start_with(|config| config.access.oidc = Some(oidc)).await;
+    for (path, code) in [("groups", 200), ("forged", 401), ("other", 401)] {
+        let mut claims = claims(&issuer);
+        claims["_claim_names"] = json!({"groups": "a"});
+        claims["_claim_sources"] = json!({"a": {"endpoint": format!("{issuer}/{path}"), "access_token": "s3cret"}});
+        assert_eq!(get_with_token(&cluster, &signer.token(&claims), PODS).await.code, code, "{path}");
     }
 }
 

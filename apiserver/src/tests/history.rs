@@ -154,6 +154,39 @@ async fn history_shows_only_what_the_user_may_read() {
 }
 
 #[tokio::test]
+async fn old_values_need_the_right_to_read_secrets() {
+    let cluster = Cluster::start().await;
+    create(&cluster, NAMESPACES, json!({"metadata": {"name": "team"}})).await;
+    let maps = "/api/v1/namespaces/team/configmaps";
+    create(&cluster, maps, config_map("a", "1")).await;
+    for password in [json!("hunter2"), Value::Null] {
+        merge(&cluster, &format!("{maps}/a"), json!({"data": {"password": password}})).await;
+    }
+    let events = "/api/v1/namespaces/team/events";
+    for (name, message) in [("expired", "hunter2"), ("live", "still there")] {
+        let about = json!({"kind": "ConfigMap", "namespace": "team", "name": "a"});
+        create(&cluster, events, json!({"metadata": {"name": name}, "message": message, "involvedObject": about}))
+            .await;
+    }
+    cluster.call("DELETE", &format!("{events}/expired"), json!({})).await;
+
+    let owner = tenant(&cluster, "owner", "list", "*", &[]).await;
+    let lister = tenant(&cluster, "lister", "list", "configmaps", &[]).await;
+    let observer = tenant(&cluster, "observer", "list", "events", &[]).await;
+    for (user, shown, hidden) in [(&owner, 3, 0), (&lister, 0, 2), (&observer, 0, 1)] {
+        let text = json!(timeline(&cluster, user, "kind=ConfigMap").await).to_string();
+        assert_eq!([text.matches("hunter2").count(), text.matches("hidden").count()], [shown, hidden], "{text}");
+    }
+    assert_eq!(summary(&cluster, &lister, "").await[2], "Update ConfigMap/a data.password");
+    assert_eq!(summary(&cluster, &observer, "").await[1], "Event ConfigMap/a still there x1");
+
+    let reader = tenant(&cluster, "reader", "get", "pods/log", &[]).await;
+    let log = format!("{}?namespace=team&node=a&uid=u", paths::HISTORY_LOG);
+    let response = cluster.call_as(reader, "GET", &log, "", "").await;
+    assert!(response.code == 403 && response.body["message"].to_string().contains("Secrets"), "{}", response.body);
+}
+
+#[tokio::test]
 async fn history_keeps_no_secret_values() {
     let cluster = Cluster::start_with(|config| config.encrypt = vec!["configmaps".into()]).await;
     let admin = Identity::master("admin");

@@ -1,6 +1,7 @@
 //! The Node authorizer, NodeRestriction and node join: what node credentials and the join token allow.
 
 mod registries;
+mod removal;
 mod secret_keys;
 
 use api::{cluster_api::paths, meta};

@@ -85,7 +85,8 @@ async fn token_flag_discards_previous_rotation() {
     let cluster = cluster.restart(|config, _| config.token = Some("open-sesame".into())).await;
     let from_flag = cluster.server.join_token();
     let discarded = async {
-        while cluster.server.app.storage.store.snapshot().contains(keys::JOIN_TOKEN_ROTATION.as_bytes()) {
+        let role = api::cluster_api::TokenRole::Agent;
+        while cluster.server.app.pki().state.tokens.replacement(role).is_some_and(|it| it.nonce.is_some()) {
             tokio::task::yield_now().await;
         }
     };

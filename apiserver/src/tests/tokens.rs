@@ -1,6 +1,9 @@
 //! Join tokens and service account tokens.
 
-use api::{cluster_api::paths, meta};
+use api::{
+    cluster_api::{TokenList, paths},
+    meta,
+};
 
 use super::{
     encryption::{peer_data_dir, start},
@@ -10,6 +13,7 @@ use super::{
 use crate::{
     authn::{self, jwt},
     request,
+    storage::keys,
     util::clock,
 };
 
@@ -22,6 +26,63 @@ impl Cluster {
         let request = Request::post(paths::JOIN).header("authorization", format!("Bearer {token}"));
         read(self.send(Identity::anonymous(), request.body(Body::from(body)).unwrap()).await).await.code
     }
+
+    /// A server checks the token before the body, so an empty request gets 400 with a valid token.
+    async fn joins_servers(&self, token: &str) -> bool {
+        let request = Request::post(paths::SERVERS).header("authorization", format!("Bearer {token}"));
+        let code = read(self.send(Identity::anonymous(), request.body(Body::from("{}")).unwrap()).await).await.code;
+        assert!([400, 401].contains(&code), "{code}");
+        code == 400
+    }
+
+    /// Lists each token as `ID ROLE PERMANENT`.
+    async fn token_rows(&self) -> Vec<String> {
+        let list: TokenList = serde_json::from_value(self.get(paths::TOKENS, "").await.body).unwrap();
+        list.tokens.iter().map(|token| format!("{} {} {}", token.id, token.role.name(), token.permanent)).collect()
+    }
+
+    /// Writes a key directly, as a restore or an earlier release does.
+    async fn put_raw(&self, key: bytes::Bytes, value: bytes::Bytes) {
+        let then = vec![store::Op::Put { key, value, lease: None }];
+        self.server.app.storage.store.txn(store::Txn { then, ..store::Txn::default() }).await.unwrap();
+    }
+
+    /// Restarts with the token files of an earlier release.
+    async fn with_permanent_tokens(self) -> Cluster {
+        let ca_hash = self.server.app.pki().join_secrets.agent.ca_hash.clone();
+        self.restart(|config, _| {
+            for name in ["token", "server-token"] {
+                let path = config.data_dir.join(name);
+                std::fs::remove_file(&path).unwrap();
+                std::fs::write(path, format!("m8s1.{ca_hash}.secret-of-{name}\n")).unwrap();
+            }
+        })
+        .await
+    }
+}
+
+#[tokio::test]
+async fn snapshot_waits_for_the_files_of_a_replaced_server_token() {
+    let cluster = Cluster::start().await;
+    let app = &cluster.server.app;
+    let sealing_tokens = || crate::snapshot_tokens(cluster.dir.path()).unwrap().seal;
+    let old = sealing_tokens();
+    let replace_token = async |nonce: [u8; 16]| {
+        let (pki, revision) = crate::trust::settled(&app.trust, &app.storage).await.unwrap();
+        let mut state = pki.state.clone();
+        state.tokens.replace(api::cluster_api::TokenRole::Server, crate::pki::Replacement::seed(nonce), 0);
+        crate::trust::commit(&app.storage, state, revision, Vec::new()).await.unwrap();
+    };
+    replace_token([1; 16]).await;
+    cluster.server.snapshots().take().await.unwrap();
+    assert_ne!(sealing_tokens(), old);
+
+    // The server cannot apply the next state.
+    let trust_file = cluster.dir.path().join(crate::pki::trust_file::FILE);
+    std::fs::write(trust_file, "damaged").unwrap();
+    replace_token([2; 16]).await;
+    let error = cluster.server.snapshots().take().await.err().unwrap();
+    assert!(error.contains("has not applied"), "{error}");
 }
 
 #[tokio::test]
@@ -76,6 +137,7 @@ async fn join_tokens_expire_and_can_be_revoked() {
     let secret = token.rsplit('.').next().unwrap();
     assert!(!listed.to_string().contains(secret), "the secret is returned only once");
     let stored = cluster.server.app.storage.store.snapshot();
+    let record = stored.get(&keys::token(id)).unwrap().unwrap().value.clone();
     for kv in stored.range(b"/minik8s/", b"/minik8s0") {
         let kv = kv.unwrap();
         assert!(!String::from_utf8_lossy(&kv.value).contains(secret), "nor does the store have it");
@@ -85,14 +147,20 @@ async fn join_tokens_expire_and_can_be_revoked() {
         (cluster.join_status(token).await, cluster.call("DELETE", &paths::token(id), Value::Null).await.code),
         (401, 404)
     );
+    cluster.put_raw(keys::token(id), record).await;
+    assert_eq!(cluster.join_status(token).await, 401, "a restore of its record revives no token");
+    assert_eq!(cluster.token_rows().await, ["token agent false", "server-token server false"]);
 
     let short = cluster.call("POST", paths::TOKENS, json!({"ttlSeconds": 1})).await.body;
     let token = short["token"].as_str().unwrap();
     let expired = async { while cluster.join_status(token).await != 401 {} };
     tokio::time::timeout(TIMEOUT, expired).await.expect("it expires");
-    for bad in
-        [json!({"ttlSeconds": 0}), json!({"ttlSeconds": -5}), json!({}), json!({"ttlSeconds": 60, "note": "a\nb"})]
-    {
+    for bad in [
+        json!({"ttlSeconds": 60, "role": "root"}),
+        json!({"ttlSeconds": -5}),
+        json!({}),
+        json!({"ttlSeconds": 60, "note": "a\nb"}),
+    ] {
         assert_eq!(cluster.call("POST", paths::TOKENS, bad.clone()).await.code, 400, "{bad}");
     }
     let anonymous = cluster.call_as(Identity::anonymous(), "GET", paths::TOKENS, "application/json", "").await;
@@ -100,11 +168,11 @@ async fn join_tokens_expire_and_can_be_revoked() {
 }
 
 #[tokio::test]
-async fn permanent_join_token_rotates() {
+async fn join_token_rotates() {
     let cluster = Cluster::start().await;
     let first = cluster.server.join_token();
     assert_eq!(cluster.join_status(&first).await, 200);
-    let one_day_token = crate::derive_one_day_token(&first);
+    let one_day_token = cluster.server.one_day_token();
     assert_eq!(
         (cluster.join_status(&one_day_token).await, cluster.join_status(&format!("{one_day_token}0")).await),
         (200, 401)
@@ -125,6 +193,72 @@ async fn permanent_join_token_rotates() {
         400,
         "--token disables rotation"
     );
+}
+
+#[tokio::test]
+async fn tokens_join_only_in_their_role_and_seeds_never() {
+    let cluster = Cluster::start().await;
+    let create = async |role: &str| {
+        let created = cluster.call("POST", paths::TOKENS, json!({"ttlSeconds": 0, "role": role})).await.body;
+        assert_eq!((&created["role"], &created["permanent"]), (&json!(role), &json!(true)));
+        created["token"].as_str().unwrap().to_owned()
+    };
+    let file = |name: &str| std::fs::read_to_string(cluster.dir.path().join(name)).unwrap().trim().to_owned();
+    let expired = cluster.server.app.pki().join_secrets.server.file_token(api::cluster_api::TokenRole::Server, 0);
+    for (case, token, joins_agents, joins_servers) in [
+        ("token", file("token"), true, false),
+        ("server-token", file("server-token"), false, true),
+        ("created for agents", create("agent").await, true, false),
+        ("created for servers", create("server").await, false, true),
+        ("the agents' seed", file("tls/token.key"), false, false),
+        ("the servers' seed", file("tls/server-token.key"), false, false),
+        ("expired", expired, false, false),
+    ] {
+        let joins = (cluster.join_status(&token).await == 200, cluster.joins_servers(&token).await);
+        assert_eq!(joins, (joins_agents, joins_servers), "{case}");
+    }
+
+    let old = file("server-token");
+    let rotated = cluster.call("POST", paths::ROTATE_SERVER_TOKEN, Value::Null).await.body;
+    assert_eq!(rotated["token"], file("server-token"));
+    assert!(!cluster.joins_servers(&old).await && cluster.joins_servers(&file("server-token")).await);
+}
+
+#[tokio::test]
+async fn permanent_tokens_of_an_upgraded_cluster_join_until_they_are_ended() {
+    let cluster = Cluster::start().await.with_permanent_tokens().await;
+    let (first, server_token) = (cluster.server.join_token(), cluster.server.server_token());
+    assert!(first.ends_with(".secret-of-token") && cluster.join_status(&first).await == 200);
+    assert!(cluster.joins_servers(&server_token).await);
+
+    // A server of the earlier release rotates the token, and then this one.
+    cluster.put_raw(keys::JOIN_TOKEN_ROTATION.into(), "00".into()).await;
+    assert_eq!(cluster.join_status(&first).await, 401);
+    let second = cluster.server.join_token();
+    assert_eq!(cluster.call("POST", paths::ROTATE_TOKEN, Value::Null).await.code, 200);
+    let third = cluster.server.join_token();
+    assert_eq!((cluster.join_status(&second).await, cluster.join_status(&third).await), (401, 200));
+    assert_eq!(cluster.token_rows().await, ["token agent true", "server-token server true"]);
+
+    for id in ["token", "server-token"] {
+        assert_eq!(cluster.call("DELETE", &paths::token(id), Value::Null).await.code, 200);
+    }
+    // The trust state outranks files that come back.
+    let cluster = cluster.with_permanent_tokens().await;
+    assert_eq!(cluster.token_rows().await, ["token agent false", "server-token server false"]);
+    assert_eq!((cluster.join_status(&first).await, cluster.join_status(&third).await), (401, 401));
+    assert!(!cluster.joins_servers(&server_token).await && cluster.joins_servers(&cluster.server.server_token()).await);
+}
+
+#[tokio::test]
+async fn ended_secret_of_a_flag_is_refused_until_it_changes() {
+    let cluster = Cluster::start_with(|config| config.token = Some("open-sesame".into())).await;
+    let ended = cluster.server.join_token();
+    assert_eq!(cluster.call("DELETE", &paths::token("token"), Value::Null).await.code, 200);
+    let cluster = cluster.restart(|config, _| config.token = Some("open-sesame".into())).await;
+    assert_eq!(cluster.join_status(&ended).await, 401);
+    let cluster = cluster.restart(|config, _| config.token = Some("new-secret".into())).await;
+    assert_eq!(cluster.join_status(&ended.replace("open-sesame", "new-secret")).await, 200);
 }
 
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";

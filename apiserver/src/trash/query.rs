@@ -64,7 +64,7 @@ impl Filter {
 
     fn open(&self, deletion: &Deletion, sealed: &str) -> Result<Value, Status> {
         let Deletion { summary, resource_version, .. } = deletion;
-        let value = self.storage.store.unwrap_secret(&record::secret_name(&summary.uid), sealed)?;
+        let value = self.storage.store.unwrap_external(&record::secret_name(&summary.uid), sealed)?;
         let mut object = codec::decode(&value, *resource_version).map_err(Status::internal)?;
         object["apiVersion"] = summary.api_version.as_str().into();
         object["kind"] = summary.kind.as_str().into();

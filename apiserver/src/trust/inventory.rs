@@ -5,10 +5,10 @@ use std::sync::Arc;
 use api::{cluster_api::Certificate, meta::time::rfc3339};
 use bytes::Bytes;
 use kinds::status::Status;
-use store::{Op, Revision, Txn};
+use store::{Compare, Op, Revision, Txn};
 use tls_verify::clients::serial;
 
-use super::{Trust, write_if_current};
+use super::{Trust, conflict, machines::select::member_id, write_if_current};
 use crate::{
     pki::Pki,
     storage::{Storage, keys},
@@ -25,11 +25,42 @@ pub fn put(certificate: &Certificate) -> Op {
 
 /// Records those of the certificates that are not known yet.
 pub async fn record(storage: &Storage, certificates: &[Certificate]) -> Result<(), Status> {
-    let then: Vec<Op> = certificates.iter().filter(|it| !is_known(storage, &it.serial)).map(put).collect();
-    if !then.is_empty() {
-        storage.store.txn(Txn { then, ..Txn::default() }).await.map_err(|error| storage.failure(error))?;
+    let mut txn = Txn::default();
+    for certificate in certificates.iter().filter(|it| !is_known(storage, &it.serial)) {
+        // Its server may be recording it too, as its own.
+        txn.compare.push(Compare::ModRevision { key: key(&certificate.serial), equals: 0 });
+        txn.then.push(put(certificate));
     }
-    Ok(())
+    write(storage, txn).await.map(drop)
+}
+
+/// Records this server as a holder of the certificates, so that they end when it is removed.
+pub async fn record_own(storage: &Storage, certificates: &[Certificate]) -> Result<(), Status> {
+    let txn = add_holder(storage, certificates, &member_id(storage.store.raw().status().member_id))?;
+    if write(storage, txn).await? { Ok(()) } else { Err(conflict()) }
+}
+
+fn add_holder(storage: &Storage, certificates: &[Certificate], member: &str) -> Result<Txn, Status> {
+    let snapshot = storage.store.snapshot();
+    let mut txn = Txn::default();
+    for certificate in certificates {
+        let key = key(&certificate.serial);
+        let stored = snapshot.get(&key)?;
+        let equals = stored.as_ref().map_or(0, |kv| kv.mod_revision);
+        let stored = stored.and_then(|kv| serde_json::from_slice::<Certificate>(&kv.value).ok());
+        let mut record = stored.unwrap_or_else(|| certificate.clone());
+        if record.members.iter().all(|holder| holder != member) {
+            record.members.push(member.to_owned());
+            txn.compare.push(Compare::ModRevision { key, equals });
+            txn.then.push(put(&record));
+        }
+    }
+    Ok(txn)
+}
+
+/// Returns false if a condition has failed.
+async fn write(storage: &Storage, txn: Txn) -> Result<bool, Status> {
+    Ok(txn.then.is_empty() || storage.store.txn(txn).await.map_err(|error| storage.failure(error))?.succeeded)
 }
 
 /// Records a connection's certificate in the background, if it was not recorded when it was issued.

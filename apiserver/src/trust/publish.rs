@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use api::{
     meta,
-    well_known::{LEGACY_TOKEN_TYPE, TRUST_VERSION_ANNOTATION},
+    well_known::{CREDENTIAL_ROTATION_ANNOTATION, LEGACY_TOKEN_TYPE, TRUST_VERSION_ANNOTATION},
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use kinds::{
@@ -21,7 +21,7 @@ use crate::{
     pki::Pki,
     request::info::{RequestInfo, Verb},
     storage::{codec, keys},
-    util::clock::LogThrottle,
+    util::clock::{self, LogThrottle},
     write::{Payload, Write, WriteOp},
 };
 
@@ -53,13 +53,18 @@ async fn reconcile(app: &App) -> Result<(), Status> {
     restore_newer_state(app).await?;
     let (pki, revision) = settled(&app.trust, &app.storage).await?;
     let own: Vec<_> = pki.own_clients.iter().filter_map(|pem| pki.describe_client_pem(pem)).collect();
-    inventory::record(&app.storage, &own).await?;
+    inventory::record_own(&app.storage, &own).await?;
     let mut deferred = Vec::new();
     if pki.state.version != 0 {
         app.lifecycle.wait_until_ready().await;
         let version = pki.state.version.to_string();
+        let rotation = pki.state.credential_rotation.past_ca();
         update(app, "namespaces", "", "kube-system", &|it| {
-            meta::set_annotation(it, TRUST_VERSION_ANNOTATION, &version)
+            meta::set_annotation(it, TRUST_VERSION_ANNOTATION, &version);
+            match rotation {
+                0 => meta::unset_annotation(it, CREDENTIAL_ROTATION_ANNOTATION),
+                _ => meta::set_annotation(it, CREDENTIAL_ROTATION_ANNOTATION, &rotation.to_string()),
+            }
         })
         .await?;
         if pki.state.authorities.is_some() {
@@ -74,17 +79,16 @@ async fn reconcile(app: &App) -> Result<(), Status> {
     inventory::prune(&app.storage, &pki, revision).await
 }
 
-/// Writes this server's state back to a store that was restored from an older snapshot. Otherwise the restore would
-/// revive revoked certificates, and a CA that the nodes no longer trust.
+/// Writes this server's state back to a store that is behind it: one that was recovered on a lagging server, or
+/// restored with etcd's tools. Otherwise that would revive revoked credentials and a retired CA.
 async fn restore_newer_state(app: &App) -> Result<(), Status> {
-    let mut local = app.pki().state.clone();
+    let local = app.pki().state.clone();
     app.storage.read_barrier().await?;
     let (restored, revision) = stored(&app.storage.store)?;
     if restored.version >= local.version {
         return Ok(());
     }
-    local.revoked.extend(restored.revoked);
-    commit(&app.storage, local, revision, Vec::new()).await
+    commit(&app.storage, local.merged(restored, clock::seconds()), revision, Vec::new()).await
 }
 
 async fn update_authentication_config_map(app: &App, pki: &Pki) -> Result<(), Status> {
@@ -129,7 +133,7 @@ fn token_secrets(app: &App) -> Vec<(String, String)> {
 }
 
 /// Changes an object of the core group, if it exists.
-async fn update(
+pub async fn update(
     app: &App,
     plural: &'static str,
     namespace: &str,

@@ -11,7 +11,7 @@ use kinds::status::{Reason, Status};
 
 use super::{Trust, commit, inventory, settled};
 use crate::{
-    pki::SERVER_CLIENT_USER,
+    pki::{SERVER_CLIENT_USER, TrustState},
     request::{
         body,
         user::{Identity, MASTERS},
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Keeps the record, which every node receives, under a megabyte.
-const MAX_REVOKED: usize = 10_000;
+pub(super) const MAX_REVOKED: usize = 10_000;
 /// A revocation outlasts its certificate by this long, for machines whose clocks are behind.
 const RETENTION_SECONDS: i64 = 30 * 24 * 3600;
 
@@ -44,7 +44,19 @@ pub async fn revoke(
     let ops = given.iter().map(inventory::put).collect();
     let certificates = select(&inventory::list(storage, &pki)?, given, &request)?;
 
-    let (mut state, cutoff) = (pki.state.clone(), rfc3339(clock::seconds() - RETENTION_SECONDS));
+    let mut state = pki.state.clone();
+    add(&mut state, &certificates)?;
+    if !request.dry_run && state != pki.state {
+        log(&certificates, caller);
+        commit(storage, state, revision, ops).await?;
+    }
+    let includes_caller = certificates.iter().any(|it| is_callers(it, caller));
+    response::message(StatusCode::OK, &RevokeResponse { certificates, includes_caller })
+}
+
+/// Adds revocations to a state, and drops those that are no longer needed.
+pub(super) fn add(state: &mut TrustState, certificates: &[Certificate]) -> Result<(), Status> {
+    let cutoff = rfc3339(clock::seconds() - RETENTION_SECONDS);
     state.revoked.retain(|_, expires| *expires >= cutoff);
     state.revoked.extend(certificates.iter().map(|it| (it.serial.clone(), it.expires.clone())));
     if state.revoked.len() > MAX_REVOKED {
@@ -52,16 +64,18 @@ pub async fn revoke(
             "at most {MAX_REVOKED} certificates can be revoked: replace the CA with `minik8s certificate rotate-ca`"
         )));
     }
-    if !request.dry_run && state != pki.state {
-        // Before the commit, which may close this request's own connection.
-        for Certificate { serial, user, .. } in &certificates {
-            tracing::info!(serial, user, by = caller.user, "revoking a client certificate");
-        }
-        commit(storage, state, revision, ops).await?;
+    Ok(())
+}
+
+/// Call it before the commit, which may close the request's own connection.
+pub(super) fn log(certificates: &[Certificate], caller: &Identity) {
+    for Certificate { serial, user, .. } in certificates {
+        tracing::info!(serial, user, by = caller.user, "revoking a client certificate");
     }
-    let mut credentials = caller.extra.iter().flat_map(|(_, values)| values);
-    let includes_caller = credentials.any(|id| certificates.iter().any(|it| has_id(it, id)));
-    response::message(StatusCode::OK, &RevokeResponse { certificates, includes_caller })
+}
+
+pub(super) fn is_callers(certificate: &Certificate, caller: &Identity) -> bool {
+    caller.extra.iter().flat_map(|(_, values)| values).any(|id| has_id(certificate, id))
 }
 
 /// Resolves a request to certificates. Fails if any part of it matches nothing. Pure.
@@ -90,7 +104,7 @@ fn select(
     if selected.iter().any(|it| it.user == SERVER_CLIENT_USER && it.groups.iter().any(|group| group == MASTERS)) {
         return Err(Status::bad_request(
             "servers replicate with this certificate, and its key is stored beside the CA's: replace both with \
-             `minik8s certificate rotate-ca`",
+             `minik8s certificate rotate-ca`, or end it with its server with `minik8s remove`",
         ));
     }
     Ok(selected)

@@ -11,7 +11,7 @@ use kinds::{catalog::core, status::Status};
 use serde_json::Value;
 use store::Revision;
 
-use super::{Trust, commit, confirmations, conflict, delete_prefix, settled};
+use super::{Trust, commit, confirmations, conflict, credentials::refusals, delete_prefix, settled};
 use crate::{
     pki::Pki,
     request::body,
@@ -41,6 +41,10 @@ pub async fn step(trust: &Trust, storage: &Storage, request: Request<Body>) -> R
     let mut state = pki.state.clone();
     if request.version != state.version {
         return Err(conflict());
+    }
+    // A rotation of all credentials begins its own CA rotation, and relies on its end.
+    if request.abort || state.step() == Step::Done {
+        refusals::refuse(&state, "begin or abort a CA rotation")?;
     }
     if request.abort {
         if !state.abort() {

@@ -1,26 +1,59 @@
 //! Files in the data directory. Writes go to a temporary file that is synced and renamed, so a power cut leaves the old
 //! or the new content.
 
-use std::{collections::BTreeMap, fs, os::unix::fs::DirBuilderExt, path::Path};
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
 
 use utils::AtomicFile;
 
-use crate::error::Error;
+use crate::{error::Error, pki::JoinSecret};
 
-/// The files that all servers of a cluster share, and that only servers receive.
+/// The files that all servers of a cluster share, and that only servers receive, by their names in snapshots and join
+/// responses. [`shared_path`] finds them in a data directory.
 pub const SHARED_FILES: [&str; 6] =
     ["tls/ca.crt", "tls/ca.key", "tls/service-account.key", ENCRYPTION_KEY, JOIN_TOKEN, SERVER_TOKEN];
-/// The token with which agents join. A server's copy may be stale, if the token was rotated while that server was down.
+/// The agents' secret, and the file with its token. A server's copy is stale if it was down during a rotation.
 pub const JOIN_TOKEN: &str = "token";
-/// The token with which additional servers join.
+/// The servers' secret, and the file with its token.
 pub const SERVER_TOKEN: &str = "server-token";
 /// The key encryption key.
 pub const ENCRYPTION_KEY: &str = "tls/encryption.key";
 
+/// Where a server writes one of the [`SHARED_FILES`], relative to its data directory.
+pub fn stored_name(name: &str) -> &str {
+    match name {
+        JOIN_TOKEN => "tls/token.key",
+        SERVER_TOKEN => "tls/server-token.key",
+        name => name,
+    }
+}
+
+/// Where one of the [`SHARED_FILES`] is read. A token file that has a permanent token wins over the stored secret,
+/// because an earlier release keeps the secret only there.
+pub fn shared_path(data_dir: &Path, name: &str) -> PathBuf {
+    let (path, stored) = (data_dir.join(name), data_dir.join(stored_name(name)));
+    if path == stored {
+        return path;
+    }
+    match fs::read_to_string(&path) {
+        Ok(text) if JoinSecret::parse(&text).is_some() => path,
+        // A derived token.
+        Ok(text) if text.starts_with("m8s1.") => stored,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => stored,
+        _ if stored.exists() => stored,
+        // The reader reports what is wrong with it.
+        _ => path,
+    }
+}
+
 /// Reads the [`SHARED_FILES`].
 pub fn shared_files(data_dir: &Path) -> Result<BTreeMap<String, String>, Error> {
     let read_entry = |name: &str| {
-        let path = data_dir.join(name);
+        let path = shared_path(data_dir, name);
         let missing = || Error::Damaged { path: path.clone(), problem: "it is missing".into() };
         Ok((name.to_owned(), read(&path)?.ok_or_else(missing)?))
     };

@@ -21,6 +21,11 @@ pub fn with_tls(tls: rustls::ClientConfig) -> Result<Client, String> {
 
 /// Sends a request and parses its JSON response.
 pub async fn fetch_json(request: RequestBuilder, timeout: Duration) -> Result<Value, String> {
+    let bytes = fetch(request, timeout).await?;
+    serde_json::from_slice(&bytes).map_err(|error| format!("the response is not valid JSON: {error}"))
+}
+
+pub async fn fetch(request: RequestBuilder, timeout: Duration) -> Result<Vec<u8>, String> {
     let response = request.timeout(timeout).send().await.and_then(reqwest::Response::error_for_status);
     let mut response = response.map_err(|error| reason(&error))?;
     let mut bytes = Vec::new();
@@ -30,7 +35,7 @@ pub async fn fetch_json(request: RequestBuilder, timeout: Duration) -> Result<Va
             return Err(format!("the response exceeds {MAX_RESPONSE_BYTES} bytes"));
         }
     }
-    serde_json::from_slice(&bytes).map_err(|error| format!("the response is not valid JSON: {error}"))
+    Ok(bytes)
 }
 
 /// Returns the root cause; the outer errors only say that the request failed.

@@ -35,7 +35,7 @@ fn client_config(verifier: Verifier, identity: ClientIdentity) -> Result<Arc<Cli
     let config = verifier.into_config();
     let mut config = match identity {
         Some((certificate, key)) => {
-            config.with_client_auth_cert(vec![certificate], key).map_err(|error| error.to_string())?
+            utils::tls::with_client_certificate(config, vec![certificate], key).map_err(|error| error.to_string())?
         }
         None => config.with_no_client_auth(),
     };

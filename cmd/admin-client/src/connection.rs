@@ -143,9 +143,7 @@ fn tls_config(context: &KubeContext, credentials: &TlsCredentials) -> Result<Cli
     ensure!(!chain.is_empty(), "cannot read the client certificate: expected PEM");
     let key =
         PrivateKeyDer::from_pem_slice(pem).ok().context("cannot read the client certificate's key: expected PEM")?;
-    verifier
-        .into_config()
-        .with_client_auth_cert(chain, key)
-        .map_err(Error::library)
+    utils::tls::with_client_certificate(verifier.into_config(), chain, key)
+        .map_err(Error::message)
         .context("cannot use the client certificate")
 }

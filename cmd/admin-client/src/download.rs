@@ -7,7 +7,7 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use reporting::Progress;
-use reqwest::Response;
+use reqwest::{Response, header::HeaderMap};
 use tokio::sync::mpsc;
 
 /// Lets the connection and the consumer work at the same time. A chunk is at most the connection's buffer.
@@ -17,6 +17,7 @@ const QUEUED_CHUNKS: usize = 4;
 /// kind [`ErrorKind::ConnectionAborted`], and never looks like its end.
 pub struct Download {
     server: String,
+    headers: HeaderMap,
     /// `Ok(None)` marks the end.
     chunks: mpsc::Receiver<Result<Option<Bytes>, String>>,
     /// `None` after the end.
@@ -26,6 +27,7 @@ pub struct Download {
 impl Download {
     pub(crate) fn start(server: String, mut response: Response, progress: Progress) -> Download {
         let content_length = response.content_length();
+        let headers = response.headers().clone();
         progress.total.store(content_length.unwrap_or(0), Ordering::Relaxed);
         let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS);
         tokio::spawn(async move {
@@ -50,7 +52,11 @@ impl Download {
             drop(progress);
             let _ = sender.send(last).await;
         });
-        Download { server, chunks, unread: Some(Bytes::new()) }
+        Download { server, headers, chunks, unread: Some(Bytes::new()) }
+    }
+
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
     }
 
     fn next_chunk(&mut self) -> io::Result<Option<Bytes>> {

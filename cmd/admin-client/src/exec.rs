@@ -1,6 +1,7 @@
 //! Runs the credential plugin of a kubeconfig's `exec` entry, as client-go does.
 //! <https://kubernetes.io/docs/reference/access-authn-authz/authentication/#client-go-credential-plugins>
 
+mod kuberc;
 mod owner;
 
 use std::{
@@ -124,7 +125,10 @@ impl Plugin {
         let config = &self.config;
         // A path is relative to the kubeconfig, and a bare name is looked up in PATH.
         let dir = self.kubeconfig.parent().filter(|_| config.command.contains('/')).unwrap_or(Path::new(""));
-        let mut command = Command::new(dir.join(&config.command));
+        // Resolved here, or a PATH in the entry's `env` would choose another program than the one that was checked.
+        let program = kuberc::resolve(&dir.join(&config.command));
+        kuberc::check(&program, self.owner)?;
+        let mut command = Command::new(program);
         let terminal = match self.owner {
             Some(uid) => owner::drop_privileges(&mut command, uid)?,
             None => owner::Terminal::Shared,

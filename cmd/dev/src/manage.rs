@@ -40,7 +40,7 @@ pub async fn stop(dir: &Path, reporter: &Reporter) -> Result<()> {
         clean_up_isolated(dir)?;
     } else {
         workers::remove_pods(dir).await?;
-        workers::tear_down(dir).await?;
+        workers::clean_up(dir).await?;
     }
     reporter.info(format!("the cluster in {} is stopped, and so are its pods", dir.display()));
     Ok(())

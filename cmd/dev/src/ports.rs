@@ -23,7 +23,7 @@ use netdata::dev::{
     network::Network,
 };
 use reporting::{Context, Result, bail, ensure};
-use shared::views::service::Protocol;
+use shared::{local_only::OpenedPort, views::service::Protocol};
 
 use self::claims::HostPort;
 pub use self::request::PortRequest;
@@ -35,6 +35,8 @@ pub struct Ports {
     reserved: Vec<(PublishedPort, Reservation)>,
     /// The ports of the clusters in sibling directories, with their names.
     taken: BTreeMap<HostPort, String>,
+    /// The ports of the machine that `--port` opens under their own number, and so without a relay.
+    pub opened: Vec<OpenedPort>,
     /// Lines for the user.
     pub notes: Vec<String>,
 }
@@ -66,7 +68,14 @@ impl Ports {
     ) -> Result<Ports> {
         ensure!(given.len() <= MAX_PORTS, "--port: a cluster can map at most {MAX_PORTS} ports");
         let taken = claims::of_others(data_dir, host);
-        let mut ports = Ports { host: host.clone(), serves_localhost, reserved: Vec::new(), taken, notes: Vec::new() };
+        let mut ports = Ports {
+            host: host.clone(),
+            serves_localhost,
+            reserved: Vec::new(),
+            taken,
+            opened: Vec::new(),
+            notes: Vec::new(),
+        };
         let mut requests = given.to_vec();
         // The ports that the user has chosen come first, so that no search takes one.
         requests.sort_by_key(|request| ports.fixed_port(request).is_none());
@@ -153,11 +162,14 @@ impl Ports {
         let mut port = request.at(number);
         let is_own_target = matches!(self.host, Network::Current) && port.node == 1 && number == port.node_port;
         // The first node is the machine itself, so a relay at another address could connect to itself.
-        if is_own_target && port.address.is_some_and(|address| !address.is_loopback()) {
-            port.address = None;
-        }
+        let opened_at = port.address.take_if(|address| is_own_target && !address.is_loopback());
         let socket = ReservedPort::bind(&self.host, port.address, (number, protocol(port.protocol)))?;
         self.reserved.push((port, Reservation::Socket(Arc::new(socket))));
+        if let Some(ip) = opened_at {
+            let address = std::net::SocketAddr::new(ip, number);
+            self.opened.push(OpenedPort { address, is_udp: port.protocol == Transport::Udp });
+            self.notes.push(format!("port: {address}/{} is open to other machines", protocol(port.protocol)));
+        }
         Ok(())
     }
 

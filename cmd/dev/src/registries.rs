@@ -5,12 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use machine::{
-    dev::{state, workers::NODES_DIR},
-    rollback::Rollback,
-};
-use reporting::Result;
+use machine::{dev::workers::NODES_DIR, rollback::Rollback};
+use reporting::{Context, Result};
 use serde_json::Value;
+use utils::KeyFile;
 
 /// As an endpoint, stands for the cluster's registry, whose port is chosen at the start.
 pub const OWN_REGISTRY: &str = "http://registry.minik8s.invalid";
@@ -26,19 +24,26 @@ impl InlineRegistries {
     /// Returns the file's path. The caller must hold the lock of `data_dir`.
     pub fn write(&self, data_dir: &Path, registry_port: Option<u16>, rollback: &mut Rollback) -> Result<PathBuf> {
         let dir = data_dir.join(NODES_DIR);
-        let file = dir.join("registries.yaml");
+        let key_file = KeyFile::new(data_dir, &format!("{NODES_DIR}/registries.yaml"));
+        let file = key_file.path();
         let mut text = self.0.to_string();
         if let Some(port) = registry_port {
             text = text.replace(OWN_REGISTRY, &format!("http://localhost:{port}"));
         }
         // A cluster must start on a full disk.
         if std::fs::read_to_string(&file).is_ok_and(|saved| saved == text) {
+            if let Err(error) = key_file.adopt() {
+                tracing::warn!(%error, "failed to move {} into the key directory", file.display());
+            }
             return Ok(file);
         }
-        rollback.track_tree(&dir);
+        let key_dir = data_dir.join(KeyFile::DIR);
+        for dir in [&key_dir, &key_dir.join(NODES_DIR), &dir] {
+            rollback.track_tree(dir);
+        }
+        rollback.track_file(&key_file.stored_path());
         rollback.track_file(&file);
-        apiserver::create_private_dir(&dir)?;
-        state::write_private(&file, &text)?;
+        key_file.write(text).with_context(|| format!("write {}", file.display()))?;
         Ok(file)
     }
 }

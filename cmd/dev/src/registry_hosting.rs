@@ -9,6 +9,7 @@ use machine::dev::state::State;
 use netdata::dev::{localhost, network::Network};
 use reporting::{Context, Result};
 use tokio::task::JoinSet;
+use utils::user::{is_rootless, sudo_user};
 
 use crate::{instance::PORT_SEARCH_RANGE, registry::Registry};
 
@@ -74,7 +75,14 @@ impl RegistryPort {
         let mut aliases = state.registry_ports();
         aliases.remove(&self.number);
         let mut running = RunningRegistry { registry, port: self.number, aliases, tasks: JoinSet::new() };
-        running.spawn(&self.host, self.listeners.iter().map(TcpListener::try_clone).collect::<io::Result<_>>()?)?;
+        for socket in &self.listeners {
+            let mut listener = self.host.listener(socket.try_clone()?)?;
+            // The host's sockets of a rootless cluster check the user themselves.
+            if !is_rootless() {
+                listener = listener.only_for(sudo_uid().unwrap_or_default());
+            }
+            running.tasks.spawn(running.registry.clone().serve(listener));
+        }
         if state.is_isolated {
             running.serve_node("1", &Network::Current)?;
         }
@@ -159,6 +167,12 @@ fn with_port(mut map: ConfigMap, port: u16) -> ConfigMap {
     map.metadata.annotations.get_or_insert_default().insert(ANNOUNCED.to_owned(), value.clone());
     map.data.get_or_insert_default().insert(KEY.to_owned(), value);
     map
+}
+
+/// `doas` sets only the user's name.
+fn sudo_uid() -> Option<u32> {
+    let uid = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
+    uid.or_else(|| Some(sudo_user()?.owner.uid))
 }
 
 fn listen(network: &Network, port: u16) -> io::Result<Vec<TcpListener>> {

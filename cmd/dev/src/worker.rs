@@ -2,15 +2,13 @@
 
 use std::{ffi::OsString, str::FromStr};
 
-use machine::dev::{
-    state,
-    workers::{MAX_NODES, Worker},
-};
+use machine::dev::workers::{MAX_NODES, Worker};
 use netdata::dev::{bridge::NodeBridge, netns::Netns};
 use node::registration::{bootstrap::stored_node_name, labels::parse_label};
-use reporting::Result;
+use reporting::{Context, Result};
 use serde_json::json;
 use tokio::sync::watch;
+use utils::KeyFile;
 
 use crate::{
     mounts::{self, Mount},
@@ -36,13 +34,14 @@ impl Template<'_> {
     /// Creates or reuses the directory and the network of node `number`.
     pub async fn prepare(&self, number: u8) -> Result<Supervisor> {
         let worker = Worker::new(&self.first.data_dir, number);
-        apiserver::create_private_dir(&worker.dir)?;
+        worker.create_dirs()?;
         image::saved::add_to_node(&self.first.data_dir, &worker.dir)?;
         let netns = Netns::ensure(&worker.netns_path())?;
         self.bridge.connect(number, &netns).await?;
         // Keeps the token out of the process list, and replaces the default config file.
-        let config = worker.dir.join("config.yaml");
-        state::write_private(&config, &json!({ "join": self.server_url, "token": self.token }).to_string())?;
+        let config = KeyFile::of_node(&worker.dir, "config.yaml");
+        let text = json!({ "join": self.server_url, "token": self.token }).to_string();
+        config.write(text).with_context(|| format!("write {}", config.path().display()))?;
         let host = self.first.node_name.split('.').next().unwrap_or_default();
         let name = stored_node_name(&worker.dir)?.unwrap_or_else(|| format!("{host:.MAX_NAME_PREFIX$}-{number}"));
         let mut run_dir = self.first.run_dir.components().as_path().as_os_str().to_owned();
@@ -50,15 +49,18 @@ impl Template<'_> {
         let flags: [(&str, OsString); 5] = [
             ("--node-name", name.clone().into()),
             ("--node-ip", self.bridge.node_ips(number).to_string().into()),
-            ("--config", config.into()),
+            ("--config", config.path().into()),
             ("--data-dir", worker.dir.into()),
             ("--run-dir", run_dir),
         ];
         let args = flags.into_iter().flat_map(|(flag, value)| [flag.into(), value]).chain(self.args.to_vec());
         let labels = NodeLabel::of_node(self.labels, number).map(|label| format!("--node-label={label}").into());
         let mounts = mounts::of_node(self.mounts, number);
-        let settings =
-            serde_json::to_string(&node::dev::Settings { mounts, ..self.first.dev.clone().unwrap_or_default() })?;
+        let settings = serde_json::to_string(&node::dev::Settings {
+            mounts,
+            local_only: None,
+            ..self.first.dev.clone().unwrap_or_default()
+        })?;
         Ok(Supervisor { name, netns, args: args.chain(labels).collect(), settings, progress: watch::Sender::default() })
     }
 }

@@ -148,7 +148,10 @@ fn summary(change: &Effective<'_>) -> String {
         Action::Create if change.is_replacement => "deleted and created again".to_owned(),
         Action::Create => "created".to_owned(),
         _ => {
-            let relevant = text::list(change.fields.iter().map(|field| describe(field)));
+            let mut relevant = text::list(change.fields.iter().map(|field| describe(field)));
+            if change.fields.iter().any(|field| field.hidden) {
+                relevant += " (values are hidden without the right to read Secrets)";
+            }
             // The undo reverts these too.
             let others = change.entry.fields.iter().filter(|it| !change.fields.contains(it));
             match Vec::from_iter(others.map(|field| &field.path)) {

@@ -88,9 +88,9 @@ pub fn diagnose_status(status: &ClusterStatus, settings: &SettingsStatus) -> Rep
     let servers = Servers { status: status.clone(), settings: settings.clone(), ..Servers::default() };
     let mut report =
         diagnose(&Cluster { now: status.time.unwrap_or(0), servers, ..Cluster::default() }, &Scope::Cluster);
-    report
-        .findings
-        .retain(|it| ["settings", "datastore", "snapshot-old", "backup-old", "certificate"].contains(&it.rule));
+    report.findings.retain(|it| {
+        ["settings", "datastore", "snapshot-old", "backup-old", "certificate", "credential-rotation"].contains(&it.rule)
+    });
     report
 }
 

@@ -21,6 +21,7 @@ mod config_stale;
 mod container_start;
 mod cpu_throttled;
 mod crash_loop;
+mod credential_rotation;
 mod daemon_set_nodes;
 mod datastore;
 mod disk_filling;
@@ -129,6 +130,7 @@ pub const RULES: &[(&str, Check)] = &[
     ("store-space", store_space::check),
     ("datastore", datastore::check),
     ("component-stalled", component_stalled::check),
+    ("credential-rotation", credential_rotation::check),
     ("snapshot-old", snapshot_old::check),
     ("backup-schedule", backup_schedule::check),
     ("backup-old", backup_old::check),

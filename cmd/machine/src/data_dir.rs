@@ -9,9 +9,13 @@ use std::{
 use node::registration::bootstrap::stored_node_name;
 use reporting::{Context, Result, bail, ensure};
 
-use crate::{dev::state::State, next_start, rollback, updater};
+use crate::{
+    dev::{state::State, workers::NODES_DIR},
+    key_dir::GIVEN_TOKEN_FILES,
+    next_start, rollback, updater,
+};
 
-/// The credentials that a server writes directly into its data directory.
+/// The links to a server's credentials, which are directly in its data directory.
 pub const CREDENTIAL_FILES: [&str; 3] = ["token", "server-token", "kubeconfig.yaml"];
 /// The address that a server has advertised, and the flags that it had then.
 pub const ADDRESS_FILE: &str = "address.json";
@@ -58,8 +62,11 @@ impl Contents {
     pub fn list(data_dir: &Path) -> Result<Contents> {
         let has_server = has_server(data_dir)?;
         let mut names = Vec::new();
+        let mut key_names = Vec::from(GIVEN_TOKEN_FILES);
+        key_names.push("node");
         if has_server {
             names.extend(SERVER_ENTRIES.into_iter().chain(CREDENTIAL_FILES));
+            key_names.extend(apiserver::TLS_FILES.into_iter().chain([KEPT_TOKEN_FILE]));
         }
         // A restore writes volumes before their node has run.
         if has_node(data_dir)? || data_dir.join("agent/storage").is_dir() {
@@ -70,16 +77,18 @@ impl Contents {
         }
         if is_dev_cluster(data_dir) {
             names.extend(DEV_ENTRIES);
+            key_names.push(NODES_DIR);
         }
         if matches!(State::load(data_dir), Ok(Some(State { is_disposable: true, .. }))) {
             names.push("manifests");
         }
+        let has_keys = has_data(data_dir)?;
         let mut contents = Contents::default();
         for path in entries(data_dir)? {
             if is_own(&path, &names) {
                 contents.own.push(path);
-            } else if has_server && path.ends_with("tls") {
-                contents.add_shared_dir(path, &apiserver::TLS_FILES)?;
+            } else if has_keys && path.ends_with("tls") {
+                contents.add_shared_dir(path, &key_names)?;
             } else if has_server && path.ends_with("manifests") {
                 contents.add_shared_dir(path, &[])?;
             } else {
@@ -104,9 +113,10 @@ impl Contents {
     }
 }
 
-/// Whether a server or a node has used this directory. A common name, such as `store` or `tls/ca.crt`, does not tell.
+/// Whether a server, a node or `install` has used this directory. A common name, such as `store` or `tls/ca.crt`, does
+/// not tell.
 pub fn has_data(data_dir: &Path) -> Result<bool> {
-    Ok(has_server(data_dir)? || has_node(data_dir)?)
+    Ok(has_server(data_dir)? || has_node(data_dir)? || has_file(&data_dir.join("tls"), GIVEN_TOKEN_FILES[0])?)
 }
 
 pub fn has_server(data_dir: &Path) -> Result<bool> {
@@ -140,8 +150,6 @@ fn has_file(data_dir: &Path, name: &str) -> Result<bool> {
 /// Whether an entry has one of the names, or is a temporary, rotated or set-aside version of it.
 fn is_own(path: &Path, names: &[&str]) -> bool {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    let is_number = |text: &str| text.parse::<u64>().is_ok();
-    let is_set_aside = |text: &str| text.strip_prefix("before-").is_some_and(is_number);
     let is_version = name.rsplit_once('.').is_some_and(|(stem, extension)| {
         let is_rotated = stem.ends_with(".log") && is_number(extension);
         names.contains(&stem) && (is_rotated || is_set_aside(extension) || EXTENSIONS.contains(&extension))
@@ -150,7 +158,16 @@ fn is_own(path: &Path, names: &[&str]) -> bool {
     names.contains(&name) || is_version || is_set_aside(name) && holds_only_own()
 }
 
-fn entries(dir: &Path) -> Result<Vec<PathBuf>> {
+/// Whether a name is `before-TIME`.
+pub(crate) fn is_set_aside(name: &str) -> bool {
+    name.strip_prefix("before-").is_some_and(is_number)
+}
+
+fn is_number(text: &str) -> bool {
+    text.parse::<u64>().is_ok()
+}
+
+pub(crate) fn entries(dir: &Path) -> Result<Vec<PathBuf>> {
     if !dir.is_dir() {
         return Ok(Vec::new());
     }
@@ -195,6 +212,16 @@ mod tests {
             create(dir.path(), files);
             assert!(!has_data(dir.path()).unwrap(), "{files}");
         }
+    }
+
+    #[test]
+    fn agent_owns_only_its_part_of_the_key_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        create(dir.path(), "agent/agent.lock tls/node/agent/secret tls/given-token tls/ca.crt");
+        assert!(!has_server(dir.path()).unwrap());
+        let Contents { own, foreign } = Contents::list(dir.path()).unwrap();
+        assert_eq!(own, ["tls/given-token", "tls/node", "agent"].map(|name| dir.path().join(name)));
+        assert_eq!(foreign, [dir.path().join("tls/ca.crt")]);
     }
 
     #[test]

@@ -38,6 +38,14 @@ pub fn merge(destination: &Destination, access: &ClusterAccess, select: Select, 
     Ok(is_current)
 }
 
+/// Returns the cluster's server in a kubeconfig into which its admin credentials were merged.
+pub fn admin_server(destination: &Destination, access: &ClusterAccess) -> Option<Value> {
+    let config = destination.as_owner(|file| -> Result<Value> { parse(&input::read(file)?, file) }).ok()?;
+    let config = config.as_object()?;
+    entry(config, "users", &format!("{}-admin", access.name))?;
+    Some(entry(config, "clusters", &access.name)?["cluster"]["server"].clone())
+}
+
 /// Returns the commands that install kubectl, or nothing if it is on the PATH.
 pub fn missing_kubectl_hint() -> String {
     if std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).any(|dir| dir.join("kubectl").is_file()) {

@@ -1,6 +1,6 @@
 //! The files and processes of minik8s on one machine.
 //!
-//! - [`paths`], [`data_dir`], [`next_start`], [`rollback`], [`volumes`]: data directories, and what is in them
+//! - [`paths`], [`data_dir`], [`key_dir`], [`next_start`], [`rollback`], [`volumes`]: data directories and their files
 //! - [`install`], [`kubeconfig`]: the installed service, and users' kubeconfigs
 //! - [`dev`]: the state and the processes of development clusters
 //! - [`release`], [`updater`], [`version`]: signed releases, and this machine's part of an upgrade
@@ -9,6 +9,7 @@
 pub mod data_dir;
 pub mod dev;
 pub mod install;
+pub mod key_dir;
 pub mod kubeconfig;
 pub mod loopback_http;
 mod migrate;

@@ -1,7 +1,7 @@
 //! Removes what a failed first start or restore has created, and nothing else.
 //!
-//! Invariant: only paths that were absent when tracking began are removed, and outside the store, the settings
-//! and an unfinished clone, no directory that holds a file is removed as a whole.
+//! Invariant: only paths that were absent when tracking began are removed, and outside the store, the settings,
+//! the node's keys and an unfinished clone, no directory that holds a file is removed as a whole.
 
 use std::{
     collections::BTreeSet,
@@ -10,7 +10,10 @@ use std::{
 };
 
 use reporting::{Context, Result, bail};
-use utils::lock_file::{self, LockedFile};
+use utils::{
+    KeyFile,
+    lock_file::{self, LockedFile},
+};
 
 use crate::data_dir::{ADDRESS_FILE, CREDENTIAL_FILES, LAST_MEMBER_FILE};
 
@@ -78,6 +81,9 @@ impl Rollback {
         if !self.lock_if(&agent_dir, || !has_joined(data_dir))? {
             return Ok(());
         }
+        // Before the links, which are only removed while they lead to a file.
+        self.track_tree(&data_dir.join(KeyFile::DIR));
+        self.track_entries(&data_dir.join(KeyFile::NODE_DIR), true)?;
         self.track_entries(&agent_dir, false)?;
         self.track_entries(&host::paths::Paths::hollow(data_dir), false)?;
         for name in NODE_DIRS {
@@ -248,6 +254,8 @@ mod tests {
         let data_dir = root.path().join("lib/minik8s");
         let rollback = track(&data_dir).unwrap();
         create(&data_dir, &CREATED);
+        KeyFile::of_node(&data_dir, "agent/secret").adopt().unwrap();
+        KeyFile::new(&data_dir, "token").adopt().unwrap();
         assert!(track(&data_dir).is_err(), "a concurrent first start is refused");
         assert!(CREATED.iter().all(|file| data_dir.join(file).exists()));
         drop(rollback);

@@ -5,6 +5,7 @@
 //! - `manifest`: what a backup contains; `grouping`: which volumes are captured together
 //! - `external`: volumes that are not of the local provisioner; `node_dirs`: images, manifests and static pods
 //! - `server_dirs`: the manifests of servers without a node; `objects`: the objects of the namespaces
+//! - `keys`: the latest keys and revocations, which a restore of any backup takes
 //! - `rewritten`: what restic has taken out of a backup
 //! - `capture`: saves each group, or records why not; `hook_admission`: submits its hooks to admission
 //! - [`repository`]: where backups are; `entries`: the files of volumes in the repository; `holes`: sparse files
@@ -20,6 +21,7 @@ mod external;
 pub mod grouping;
 pub mod holes;
 pub mod hook_admission;
+mod keys;
 pub mod manifest;
 mod node_dirs;
 mod objects;

@@ -11,9 +11,9 @@ use futures_util::TryFutureExt;
 use reporting::{Error, Reporter, Result};
 use reqwest::{Method, StatusCode};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// So that a server that hangs is soon left for another.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn status(admin: &AdminClient, reporter: &Reporter) -> Result<CaStatus> {
     let read = || {
@@ -27,6 +27,6 @@ async fn status(admin: &AdminClient, reporter: &Reporter) -> Result<CaStatus> {
 }
 
 /// A server writes its new kubeconfig just after it has revoked the old one.
-fn await_new_kubeconfig(error: Error) -> Error {
+pub(crate) fn await_new_kubeconfig(error: Error) -> Error {
     if error.status() == Some(StatusCode::UNAUTHORIZED) { error.into_temporary() } else { error }
 }

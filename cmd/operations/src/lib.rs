@@ -5,6 +5,8 @@
 //! - [`unnamed_file`]: keeps a partial file with secrets from outlasting its process
 //! - [`volume`], [`drain`], [`eviction`]: move volumes and pods; [`interrupt`]: how a caller stops that
 //! - [`upgrade`], [`certificate`], [`token`], [`uninstall`]: change a cluster's machines and credentials
+//! - [`credentials`]: replace all of them after a leak
+//! - [`removal`]: removes a server or a node; [`kubeconfig`]: issues and revokes users' kubeconfigs
 //! - [`settings`]: read and change the cluster's settings
 //! - [`migration`]: import and export
 //! - [`diagnosis`], [`trace`], [`check`], [`status`]: reports, which change nothing
@@ -17,14 +19,17 @@ pub mod backup;
 pub mod certificate;
 pub mod check;
 pub mod cluster;
+pub mod credentials;
 pub mod diagnosis;
 pub mod drain;
 pub mod eviction;
 pub mod interrupt;
+pub mod kubeconfig;
 pub mod local_volume;
 pub mod migration;
 pub mod node_client;
 pub mod pod_stream;
+pub mod removal;
 pub mod s3;
 pub mod settings;
 pub mod snapshot;

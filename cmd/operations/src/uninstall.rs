@@ -1,5 +1,6 @@
 //! Removes the data of a server, a node, or both from this machine.
 
+mod leave;
 mod volumes;
 
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use machine::{
         record::{Installation, LOCAL_BINARY},
         sudo_link,
     },
+    key_dir,
     kubeconfig::{self, Uninstalled, destination::Destination},
     paths::RUN_DIR,
     updater,
@@ -64,6 +66,9 @@ pub async fn remove_data(
         clean_up_isolated(cluster)?;
     }
     let server = check_membership(&data_dir, options.force, reporter)?;
+    if !options.force {
+        key_dir::check_removable(&data_dir)?;
+    }
     let run_dir = match options.run_dir {
         _ if isolated.is_some() || !has_node(&data_dir)? => None,
         Some(run_dir) => Some(run_dir),
@@ -87,6 +92,7 @@ pub async fn remove_data(
         node.as_ref().map(|_| "the node and its pods"),
         (!volumes.deleted.is_empty()).then_some("the volumes listed above"),
         server.as_ref().map(|_| "the server and its store"),
+        server.as_ref().map(|_| "the server token (saved snapshots need a copy of it)"),
         own.contains(&data_dir.join("snapshots")).then_some("the snapshots"),
         (!volumes.trash.is_empty() || own.contains(&data_dir.join("trash"))).then_some("the trash"),
     ];
@@ -97,10 +103,11 @@ pub async fn remove_data(
     } else if is_dev {
         workers::uninstall(&data_dir, retained).await?;
     }
-    let node_name = match node {
-        Some(node) => node.remove().await?,
-        None => None,
-    };
+    let ends_cluster = is_dev || isolated.is_some() || matches!(server, Some(Membership::Alone));
+    let notes = if ends_cluster { Vec::new() } else { leave::leave(&data_dir, server.as_ref(), reporter).await };
+    if let Some(node) = node {
+        node.remove().await?;
+    }
     let uninstalled =
         if matches!(server, Some(Membership::Alone)) { Uninstalled::Cluster } else { Uninstalled::Server };
     let access = server.as_ref().and_then(|_| kubeconfig::read_admin(&data_dir).ok());
@@ -140,8 +147,8 @@ pub async fn remove_data(
             Some(Ok(false)) | None => {}
         }
     }
-    if let (Some(name), false) = (node_name, matches!(server, Some(Membership::Alone))) {
-        reporter.info(format!("if the node is still registered in its cluster, run:  kubectl delete node {name}"));
+    for note in notes {
+        reporter.info(note);
     }
     if isolated.is_some() {
         dirs::remove_unused(reporter)?;

@@ -56,8 +56,9 @@ pub enum Cause {
     /// The backup lacks a volume's data. Repeating the restore does not help.
     #[error("{0}")]
     MissingVolume(String),
-    #[error("the snapshot is encrypted: set --passphrase-file")]
-    NeedsPassphrase,
+    /// No known secret opens a snapshot.
+    #[error("{0}")]
+    NeedsPassphrase(String),
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]

@@ -73,6 +73,11 @@ impl Keyring {
         }
     }
 
+    /// The content of each passphrase's file, the latest first.
+    pub(crate) fn contents(&self) -> impl Iterator<Item = Vec<u8>> {
+        self.0.iter().rev().filter_map(|entry| BASE64_STANDARD.decode(&entry.content).ok())
+    }
+
     /// Replaces a fingerprint with its passphrase, if that is known.
     pub(crate) fn open(&self, name: &str, value: &mut Value) {
         if values::is_sealed(name, value)

@@ -25,6 +25,17 @@ pub fn read(data_dir: &Path) -> Result<Values> {
     Ok(start_values(&open(data_dir)?.read()?))
 }
 
+/// Returns the content of the server's snapshot passphrase file, and of all passphrase files that it has known. Skips
+/// what cannot be read.
+pub fn snapshot_passphrases(data_dir: &Path) -> (Option<Vec<u8>>, Vec<Vec<u8>>) {
+    let directory = Directory::of(data_dir);
+    let values = directory.read().map(|local| start_values(&local)).unwrap_or_default();
+    let name = table::SNAPSHOT_PASSPHRASE;
+    let current = values.get(name).and_then(|value| files::main_content(name, value));
+    let keyring = directory.read_keyring().unwrap_or_default();
+    (current, keyring.contents().collect())
+}
+
 /// Returns what [`change`] would alter in the server's copy.
 pub fn compare(data_dir: &Path, changes: &Changes) -> Result<Vec<Difference>> {
     differences(&open(data_dir)?.read()?, changes)

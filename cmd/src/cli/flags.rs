@@ -19,6 +19,7 @@ mod history_command;
 mod image_command;
 mod images;
 mod install;
+mod kubeconfig;
 mod kubelet;
 pub mod migration;
 mod networks;
@@ -56,13 +57,14 @@ pub use self::{
     history_command::HistoryCommand,
     image_command::*,
     install::Install,
+    kubeconfig::{Kubeconfig, KubeconfigAction},
     kubelet::*,
     networks::Networks,
     pods::{Logs, Ps},
     schedules::ResolvedSchedules,
     server::*,
     settings_command::{SettingsAction, SettingsCommand, SettingsFormat, SettingsLocation},
-    snapshot::{RestoreMode, SnapshotAction},
+    snapshot::{RestoreMode, SnapshotAction, SnapshotSecret},
     token::{Token, TokenAction},
     upgrade::{Upgrade, UpgradePolicy},
     values::{EtcdListen, node_name},
@@ -128,18 +130,8 @@ pub enum Command {
     Drain(drain::Drain),
     /// Upgrade all servers and agents to a signed release, one at a time. Pods keep running.
     Upgrade(Upgrade),
-    /// Permanently remove a server from the cluster.
-    Remove {
-        #[command(flatten)]
-        server: RunningServer,
-        /// Name, address or ID of the server, as shown by `minik8s status`.
-        #[arg(value_name = "SERVER")]
-        member: String,
-        #[command(flatten)]
-        if_absent: IgnoreNotFound,
-        #[command(flatten)]
-        output: ChangeOutput,
-    },
+    /// Permanently remove a server or a node from the cluster, and revoke its credentials.
+    Remove(Remove),
     /// Stop minik8s and its pods on this machine. Releases their mounts and network, and deletes no data.
     Stop {
         #[command(flatten)]
@@ -148,7 +140,7 @@ pub enum Command {
     /// Remove minik8s from this machine. Deletes all pods, volumes, network configuration and cluster data, and undoes
     /// `install`.
     Uninstall(Uninstall),
-    /// Print the admin kubeconfig, or merge it into your kubeconfig.
+    /// Print or merge the admin kubeconfig, or issue one for a person or a CI job.
     Kubeconfig(Kubeconfig),
     /// Print an agent join token that is valid for 24 hours, or manage join tokens.
     Token(Token),
@@ -190,6 +182,9 @@ pub enum Command {
         #[command(subcommand)]
         action: SigningAction,
     },
+    /// Replace all credentials of the cluster after a leak. Pods keep running. Run it on a server; after an
+    /// interruption, run it again on any server.
+    RotateCredentials(certificate::RotateCredentials),
     /// Check this machine's node requirements and run the CIS Kubernetes Benchmark.
     Check(Report),
     /// Print the version, the commit and the publisher's key.
@@ -242,23 +237,19 @@ impl LocalCluster {
 }
 
 #[derive(Args, Debug)]
-pub struct Kubeconfig {
+pub struct Remove {
     #[command(flatten)]
-    pub cluster: LocalCluster,
-    /// Merge into the file named by KUBECONFIG, or ~/.kube/config. Other entries are kept.
+    pub server: RunningServer,
+    /// Name, address or ID of a server, or name of a node. For the node of a server's name, write node/NAME.
+    #[arg(value_name = "MACHINE")]
+    pub member: String,
+    /// Remove a node although it has the volumes of claims, or runs pods.
     #[arg(long)]
-    pub merge: bool,
-    /// With --merge, switch the current context to this cluster. By default this happens only if no context is set, or
-    /// if the current one is for an earlier cluster at the same URL.
-    #[arg(long = "use", requires = "merge")]
-    pub select: bool,
-    /// API server URL for clients on other machines, such as https://10.0.0.1:6443. Defaults to the server's
-    /// --advertise-address or --bind address if one is set, and otherwise to 127.0.0.1.
-    #[arg(long, value_name = "URL")]
-    pub server: Option<String>,
-    /// Output format of --merge.
-    #[arg(short, long, value_enum, default_value = "text", value_name = "FORMAT", requires = "merge")]
-    pub output: Output,
+    pub force: bool,
+    #[command(flatten)]
+    pub if_absent: IgnoreNotFound,
+    #[command(flatten)]
+    pub output: ChangeOutput,
 }
 
 #[derive(Args, Debug)]
@@ -297,7 +288,7 @@ impl RetainedVolumes {
 
 #[derive(Args, Debug)]
 pub struct PassphraseFile {
-    /// File whose first line is the passphrase that encrypts or decrypts the snapshot.
+    /// File whose first line is the snapshot's passphrase. Defaults to the cluster's, or else to the server token.
     #[arg(long, env = "MINIK8S_PASSPHRASE_FILE", value_name = "FILE")]
     pub passphrase_file: Option<PathBuf>,
 }
@@ -316,8 +307,7 @@ pub enum SigningAction {
     Status(Report),
     /// Sign new tokens with a new key. Tokens signed by old keys remain valid.
     Rotate(ClusterChange),
-    /// Revoke an old key immediately. Tokens signed by it are rejected, including those of pods until they are
-    /// refreshed.
+    /// Revoke an old key immediately. Tokens signed by it are rejected.
     Forget {
         #[command(flatten)]
         server: RunningServer,
@@ -404,6 +394,9 @@ impl Command {
         match self {
             Command::Server(flags) => flags.token.as_deref(),
             Command::Agent(flags) => flags.token.as_deref(),
+            Command::Snapshot {
+                action: SnapshotAction::Ls { secret, .. } | SnapshotAction::Restore { secret, .. },
+            } => secret.token.as_deref(),
             _ => None,
         }
     }

@@ -85,7 +85,7 @@ pub fn command() -> Command {
     });
     let describe = |name: &str| {
         let about = cli.find_subcommand(name).and_then(Command::get_about);
-        format!("  {name:13}{}\n", about.map(first_sentence).unwrap_or_default())
+        format!("  {name:12} {}\n", about.map(first_sentence).unwrap_or_default())
     };
     let groups = groups(&entries)
         .map(|(group, names)| format!("{group}:\n{}\n", String::from_iter(names.into_iter().map(describe))));

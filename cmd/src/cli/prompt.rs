@@ -6,7 +6,10 @@ use std::{
     os::fd::AsFd,
 };
 
-use nix::unistd::{getpgrp, tcgetpgrp};
+use nix::{
+    sys::termios::{LocalFlags, SetArg, tcgetattr, tcsetattr},
+    unistd::{getpgrp, tcgetpgrp},
+};
 use reporting::{Context, Result, ensure};
 
 use super::output::{self, out};
@@ -39,6 +42,19 @@ pub fn ask(question: &str) -> Result<Option<String>> {
     let mut answer = String::new();
     BufReader::new(terminal).read_line(&mut answer).context("read the answer")?;
     Ok(Some(answer.trim().to_owned()))
+}
+
+/// Like [`ask`], but the terminal does not show the answer.
+pub fn ask_secret(question: &str) -> Result<Option<String>> {
+    let Some(terminal) = user_terminal() else { return Ok(None) };
+    let original = tcgetattr(&terminal).context("read the terminal's settings")?;
+    let mut hidden = original.clone();
+    hidden.local_flags.remove(LocalFlags::ECHO);
+    hidden.local_flags.insert(LocalFlags::ECHONL);
+    tcsetattr(&terminal, SetArg::TCSANOW, &hidden).context("turn off the terminal's echo")?;
+    let answer = ask(question);
+    tcsetattr(&terminal, SetArg::TCSANOW, &original).context("turn on the terminal's echo")?;
+    answer
 }
 
 fn user_terminal() -> Option<File> {

@@ -8,6 +8,7 @@ use futures_util::TryFutureExt;
 use machine::{
     data_dir::reject_k3s_data_dir,
     dev::state::disown,
+    key_dir,
     rollback::{self, Rollback},
     sd_notify,
     updater::{Role, Updater},
@@ -24,6 +25,7 @@ use crate::{
 };
 
 pub async fn run(flags: flags::Agent, startup_events: Vec<EventNote>) -> Result<()> {
+    key_dir::check(&flags.data.data_dir)?;
     let updater =
         Updater::start(&flags.data.data_dir, &flags.upgrade.release_key, flags.upgrade.disable_upgrade, terminal())?;
     updater.finish(serve(flags, startup_events, &updater).await)

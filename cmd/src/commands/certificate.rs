@@ -3,8 +3,11 @@
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use api::cluster_api::{CaStatus, Certificate, RevokeRequest, Step, paths};
-use operations::certificate::{revoke, rotate};
+use api::cluster_api::{CaStatus, Certificate, ClusterStatus, RevokeRequest, Step, paths};
+use operations::{
+    certificate::{revoke, rotate},
+    status::fetch_status,
+};
 use reqwest::Method;
 use serde_json::json;
 use utils::text::escape;
@@ -35,6 +38,8 @@ async fn list(flags: Report) -> Result<()> {
         output::json(&json!({"certificates": certificates, "ca": status}))?;
         return Ok(());
     }
+    // The user may have the right to list only the certificates.
+    let members = fetch_status::<ClusterStatus>(&server).await.unwrap_or_default().members;
     let row = |certificate: Certificate| {
         let is_current = status.authorities.first().is_some_and(|ca| ca.fingerprint == certificate.issuer);
         let state = match (certificate.revoked, is_current) {
@@ -42,11 +47,23 @@ async fn list(flags: Report) -> Result<()> {
             (false, true) => "Valid",
             (false, false) => "OldCA",
         };
+        let holder = members.iter().find(|member| certificate.members.contains(&member.id));
+        let holder = holder.and_then(|member| member.name.clone()).or_else(|| certificate.members.last().cloned());
         let Certificate { serial, user, groups, expires, .. } = certificate;
         let groups = if groups.is_empty() { "<none>".to_owned() } else { groups.join(",") };
-        [serial, escape(&user), escape(&groups), expires, state.to_owned()]
+        [
+            serial,
+            escape(&user),
+            escape(&groups),
+            expires,
+            state.to_owned(),
+            holder.unwrap_or_else(|| "<none>".to_owned()),
+        ]
     };
-    out!("{}\n", output::table(["SERIAL", "USER", "GROUPS", "EXPIRES", "STATUS"], certificates.into_iter().map(row)));
+    out!(
+        "{}\n",
+        output::table(["SERIAL", "USER", "GROUPS", "EXPIRES", "STATUS", "SERVER"], certificates.into_iter().map(row))
+    );
     for (ca, role) in status.authorities.iter().zip(["signs", "is trusted"]) {
         outln!("CA {} {role}, and expires {}", ca.fingerprint, ca.expires);
     }

@@ -5,6 +5,7 @@ pub mod cluster;
 pub mod console;
 mod defaults;
 pub mod exec;
+mod exposure;
 mod inherited;
 mod instructions;
 pub mod launch;
@@ -39,6 +40,7 @@ use netdata::{
     Cidr, Dual,
     dev::{
         bridge::{BridgeRequest, NodeBridge},
+        firewall::Firewall,
         localhost::INGRESS_PORTS,
     },
 };
@@ -134,9 +136,10 @@ async fn prepare(mut flags: flags::Dev, isolation: Option<Isolation>) -> Result<
     let variables = Vec::from_iter(flags::Dev::variables().into_iter().chain(extras.variables));
     state.last_start = restart::current_invocation(&variables).filter(|_| is_repeatable);
     flags.bind.set_ip(extras.api_address.unwrap_or(flags.bind.ip()));
+    let api_port = if isolation.is_none() { exposure::local_api_port(&mut flags, extras.api_address) } else { None };
     flags.forward_host_port.extend(extras.forwarded_ports.iter().filter(|port| flags.registry_port != Some(**port)));
     let siblings = state::siblings(&data_dir);
-    let host = HostNetwork::connect(isolation.as_ref(), &network_options(&flags), &mut state, &data_dir).await?;
+    let mut host = HostNetwork::connect(isolation.as_ref(), &network_options(&flags), &mut state, &data_dir).await?;
     let ports = Ports::reserve(&host.sockets, &flags.port, !flags.no_localhost, &mut state, &data_dir)?;
     flags.bind = host.bind.unwrap_or(flags.bind);
     flags.node.node_ip = host.node_ips.or(flags.node.node_ip);
@@ -157,16 +160,36 @@ async fn prepare(mut flags: flags::Dev, isolation: Option<Isolation>) -> Result<
     }
     node.labels.extend(NodeLabel::of_node(&flags.label, 1));
     let [http_port, https_port] = state.ingress_ports();
+    let local_only = match isolation {
+        Some(_) => None,
+        None => Some(exposure::local_only(&flags, &node, bridge.as_ref(), &ports)?),
+    };
+    let firewall = local_only.as_ref().map(|policy| Firewall {
+        id: state.id.clone(),
+        api_port,
+        kubelet_port: node.port,
+        node_ips: node.node_ips,
+        clients: policy.clients.clone(),
+        tunneled_cidrs: bridge.as_ref().and_then(|_| flags.networks.cluster_cidr.parse().ok()),
+    });
     node.dev = Some(node::dev::Settings {
         host_ips: host.host_ips.or(node.node_ips),
         ingress_ports: http_port.zip(https_port).map(Into::into),
         mounts: mounts::of_node(&flags.mount, 1),
+        local_only,
     });
     node.validate()?;
     // Check for conflicts first, so that a cluster that cannot run here is never created.
     agent::check_conflicts(&node, &flags.networks).await?;
     let config = server_config(&flags, &node)?;
     config.validate().await?;
+    if !flags.no_registry && host.sockets.reports_users().await.is_ok_and(|reports| !reports) {
+        let reason = "the kernel does not report the users of sockets: run `sudo modprobe tcp_diag`, and start the \
+                      cluster again";
+        ensure!(flags.registry_port.is_none(), "--registry-port: cannot keep other users out, because {reason}");
+        flags.no_registry = true;
+        host.notes.push(format!("note: the registry is off, because {reason}"));
+    }
     let registry = (!flags.no_registry)
         .then(|| RegistryPort::bind(&host.sockets, flags.registry_port, &state, &siblings, &flags.forward_host_port))
         .transpose()?;
@@ -206,6 +229,7 @@ async fn prepare(mut flags: flags::Dev, isolation: Option<Isolation>) -> Result<
         node,
         state,
         bridge,
+        firewall,
         host,
         worker_args: flags.worker_args.0,
         labels: flags.label,
@@ -287,9 +311,10 @@ async fn plan_bridge(flags: &flags::Dev, state: &State, siblings: &[State], host
     );
     ensure!(
         flags.bind.ip().is_unspecified(),
-        "--bind {} needs --nodes 1: for the other nodes to reach the API server, use --bind 0.0.0.0:{}",
+        "--bind {} needs --nodes 1: for the other nodes to reach the API server, use --bind 127.0.0.1:{port}, or \
+         0.0.0.0:{port} to serve other machines too",
         flags.bind,
-        flags.bind.port()
+        port = flags.bind.port()
     );
     let services: Dual<Cidr> = flags.networks.service_cidr.parse().ok().context("--service-cidr is invalid")?;
     let others = siblings.iter().filter(|other| other.id != state.id).filter_map(|other| other.subnets);
@@ -325,6 +350,7 @@ fn server_config(flags: &flags::Dev, node: &node::Config) -> Result<Config> {
         networks: flags.networks.clone(),
         encrypt: flags.encrypt.encrypt.clone(),
         snapshots: None,
+        snapshot_secret: Default::default(),
         datastore: None,
         schedules: Vec::new(),
         is_development: true,

@@ -11,10 +11,10 @@ use crate::cli::{
     output::{self, outln},
 };
 
-/// Prints a 24-hour join token, derived from the one in the server's data directory.
+/// Prints a 24-hour join token, derived from the secret in the server's data directory.
 pub fn token(data_dir: &Path) -> Result<()> {
-    let path = data_dir.join("token");
-    let token = match input::read(&path) {
+    let path = apiserver::shared_file_path(data_dir, "token");
+    let secret = match input::read(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => bail!(
             "no server found in {}: run this on a server with its --data-dir or --name, or use `minik8s token create` \
              with a KUBECONFIG",
@@ -22,7 +22,8 @@ pub fn token(data_dir: &Path) -> Result<()> {
         ),
         read => read.with_context(|| format!("read {}", path.display()))?,
     };
-    outln!("{}", apiserver::derive_one_day_token(token.trim()));
+    let token = apiserver::derive_one_day_token(&secret).with_context(|| format!("{} is damaged", path.display()))?;
+    outln!("{token}");
     Ok(())
 }
 

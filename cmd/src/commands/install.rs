@@ -8,6 +8,7 @@ mod cluster_settings;
 mod config_file;
 mod plan;
 mod readiness;
+mod token_files;
 
 use std::{
     path::Path,
@@ -31,6 +32,7 @@ use node::preflight::Necessity;
 use operations::{
     check,
     settings::settle::{Settled, Unenforced},
+    snapshot::keep_token_notice,
 };
 use serde_json::{Value, json};
 
@@ -227,6 +229,9 @@ async fn check_machine(data_dir: &Path) -> Result<()> {
 
 async fn apply(plan: &Plan, timeout: Duration) -> Result<Outcome> {
     let service = plan.record.service;
+    if let Some(dir) = plan.new_dirs.first() {
+        apiserver::create_private_dir(dir)?;
+    }
     if plan.allows_first_start {
         NextStart::CreateOrJoin.save(&plan.record.data_dir)?;
     }
@@ -262,9 +267,9 @@ fn roll_back(plan: &Plan) -> Result<&'static str> {
     if plan.allows_first_start {
         NextStart::clear(&plan.record.data_dir)?;
     }
-    if plan.creates_data_dir {
+    for dir in &plan.new_dirs {
         // Fails unless it is empty.
-        let _ = std::fs::remove_dir(&plan.record.data_dir);
+        let _ = std::fs::remove_dir(dir);
     }
     let Some(previous) = &plan.previous else {
         record::delete()?;
@@ -302,6 +307,7 @@ fn finish(plan: &mut Plan, unenforced: &[Unenforced]) -> Result<()> {
     outln!("try it:      kubectl get nodes");
     outln!("add a node:  run `sudo sh install.sh agent` on it, with the flags that this prints here:");
     outln!("             sudo minik8s token create --print-join-command");
+    outln!("note: {}", keep_token_notice(&plan.record.data_dir));
     Ok(())
 }
 

@@ -1,4 +1,6 @@
-//! `minik8s kubeconfig`: prints the admin kubeconfig, or merges it into the user's.
+//! `minik8s kubeconfig`: prints the admin kubeconfig, or merges it into the user's. `users` issues the others.
+
+mod users;
 
 use anyhow::{Context, Result, ensure};
 use machine::kubeconfig::{Select, destination::Destination, merge, merged, missing_kubectl_hint, read_admin, yaml};
@@ -10,7 +12,17 @@ use crate::cli::{
     terminal::terminal,
 };
 
-pub fn run(flags: &Kubeconfig) -> Result<()> {
+pub async fn run_for_user(mut flags: Kubeconfig) -> Result<()> {
+    if let Some(action) = flags.action.take() {
+        return users::run(action).await;
+    }
+    let server = flags.server.as_deref().map(url).transpose()?;
+    users::issue(flags.user.take().unwrap_or_default(), server, flags).await
+}
+
+pub fn run_for_admin(flags: &Kubeconfig) -> Result<()> {
+    // clap waives a required flag that conflicts with a given one, as --user does with --merge.
+    ensure!(!flags.grant.is_given(), "-n, -A, --role, --ttl, --kubeconfig and --context need --user");
     let server = flags.server.as_deref().map(url).transpose()?;
     let mut access = read_admin(&flags.cluster.data_dir())?;
     if let Some(server) = server.or_else(|| crate::wiring::vip::recorded_url(&flags.cluster.data_dir())) {

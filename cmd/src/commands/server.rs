@@ -28,6 +28,7 @@ use futures_util::TryFutureExt;
 use machine::{
     data_dir::{reject_k3s_data_dir, store_dir},
     dev::state::disown,
+    key_dir,
     rollback::Rollback,
     sd_notify,
     updater::{Role, Updater},
@@ -84,6 +85,7 @@ pub async fn run(flags: flags::Server, startup_events: Vec<EventNote>) -> Result
                 hide_secrets::hide(secret);
             }
             flags.schedules.secrets().for_each(hide_secrets::hide);
+            key_dir::check(&flags.data.data_dir)?;
             let updater = Updater::start(
                 &flags.data.data_dir,
                 &flags.upgrade.release_key,
@@ -97,10 +99,12 @@ pub async fn run(flags: flags::Server, startup_events: Vec<EventNote>) -> Result
 
 async fn serve(mut flags: flags::Server, startup_events: Vec<EventNote>, updater: &Arc<Updater>) -> Result<()> {
     let given = flags.cluster.given.take().context("give the server's flags directly after `minik8s server`")?;
+    node::key_files::set_aside_foreign_keys(&flags.data.data_dir)?;
     let machine = Machine::new(flags, startup_events, updater)?;
     reject_k3s_data_dir(&machine.data_dir)?;
     store_version::check_format(&machine.data_dir)?;
     let new_member = machine.check_identity()?;
+    key_dir::adopt_server_files(&machine.data_dir);
     let mut keeper = Keeper::new(&machine, given)?;
     if let Some(credential) = &new_member {
         tokio::select! {
@@ -203,7 +207,6 @@ async fn run_server(setup: Setup, keeper: &mut Keeper<'_>, rollback: &mut Rollba
     let data_dir = config.data_dir.clone();
     // The updater's listener outlasts each run, so no signal is lost between two.
     let mut shutdown = pin!(after_start.updater.shutdown_requested().map_err(anyhow::Error::from));
-    let is_token_new = !data_dir.join("token").exists();
     let address = Address::choose(&mut config, node.as_ref());
     let uplink = Uplink::observe(&config, node.as_ref());
     // Startup can block for a long time while the other servers are down.
@@ -242,9 +245,8 @@ async fn run_server(setup: Setup, keeper: &mut Keeper<'_>, rollback: &mut Rollba
     let mut tasks = after_start.apply(&control_plane);
     let copy = after_start.kubeconfig_copy.as_ref().map(|copy| copy.path.clone());
     outln!("kubeconfig: {}", copy.unwrap_or_else(|| control_plane.server.kubeconfig_path()).display());
-    // Output that is not a terminal often goes to a log that others can read, so print the token there only once.
-    let token_display =
-        if is_token_new || std::io::stdout().is_terminal() { TokenDisplay::Inline } else { TokenDisplay::ByCommand };
+    // Output that is not a terminal often goes to a log that others can read, so the token is not printed there.
+    let token_display = if std::io::stdout().is_terminal() { TokenDisplay::Inline } else { TokenDisplay::ByCommand };
     outln!("{}", control_plane.join_instructions(token_display, &data_dir));
     let command = if node.is_some() { SERVER_WITH_NODE } else { "minik8s server" };
     let datastore_flags = if control_plane.store.datastore().is_some() { " DATASTORE-FLAGS" } else { "" };

@@ -37,7 +37,8 @@ async fn remove_installation(installation: &Installation, options: Uninstall) ->
         confirm_deletion(
             &Volumes::find(data_dir, options.volumes.choice())?,
             &format!(
-                "This permanently deletes the service, its config file, its pods, its trash and its data in {path}."
+                "This permanently deletes the service, its config file, its pods, its trash and its data in {path}. \
+                 Snapshots that were saved elsewhere need a copy of a server's server-token, or their passphrase."
             ),
             false,
         )?;

@@ -25,7 +25,7 @@ use crate::cli::{
     cluster_choice::Effect,
     flags::{self, Command},
     output::{self, out, outln},
-    prompt, service_config,
+    prompt, service_config, snapshot_secrets,
     terminal::terminal,
 };
 
@@ -37,8 +37,10 @@ pub async fn run(mut flags: flags::Upgrade) -> Result<()> {
     let connection = Connection::new(admin.clone(), terminal());
     if let Some(source) = &flags.source {
         let data_dir = admin.kube_context().data_dir.as_deref();
+        let passphrase_file = flags.secret.passphrase_file.as_deref();
+        let configured_file = snapshot_secrets::configured_passphrase_file(&admin);
         let destination =
-            Destination::new(flags.snapshot.clone(), flags.secret.passphrase_file.as_deref(), data_dir, flags.dry_run)?;
+            Destination::new(flags.snapshot.clone(), passphrase_file, configured_file, data_dir, flags.dry_run)?;
         return start(&admin, connection, Source::parse(source)?, &destination, &flags).await;
     }
     let mut view = connection.observe().await?;
@@ -109,7 +111,10 @@ async fn start(
         confirm("The machines restart one at a time. Pods keep running.", flags)?;
     }
     if candidate.earlier.is_none() || flags.dry_run || flags.snapshot.is_some() {
-        outln!("saved the snapshot {}", connection.save_snapshot(destination).await?.display());
+        let (file, secret) = connection.save_snapshot(destination).await?;
+        let data_dir = snapshot_secrets::data_dir_of(admin);
+        outln!("saved the snapshot {}", file.display());
+        outln!("note: it is {}; {}", secret.notice(&data_dir), secret.rollback_hint(&data_dir));
     }
     if flags.dry_run {
         outln!("dry run: no machine was changed");

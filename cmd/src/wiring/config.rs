@@ -8,7 +8,10 @@ use std::{
 
 use anyhow::{Context, Result};
 use machine::{data_dir::store_dir, rollback::Rollback};
-use operations::{backup, snapshot::Schedule};
+use operations::{
+    backup,
+    snapshot::{Schedule, Secret},
+};
 use scheduler::profile::Profiles;
 
 use super::{credential::Credential, identity, join};
@@ -45,6 +48,7 @@ pub struct Config {
     pub disabled: api::components::Disabled,
     /// `None` disables scheduled snapshots.
     pub snapshots: Option<Schedule>,
+    pub snapshot_secret: Secret,
     /// Backups, and snapshots in S3.
     pub schedules: Vec<backup::schedule::Schedule>,
     /// Of `minik8s dev` or envtest, whose claims need no backup.
@@ -76,6 +80,7 @@ impl Config {
     /// Validates the flags, the files that they name, the data directory, and at a first start the port.
     pub async fn validate(&self) -> Result<()> {
         self.validate_controllers()?;
+        machine::key_dir::check(&self.data_dir)?;
         identity::check(&self.data_dir, !self.join.is_empty())?;
         let mut settings = self.api_server()?;
         self.take_server_token(&mut settings)?;

@@ -127,6 +127,7 @@ impl ControlPlane {
         let service = |user: &str| server.service(apiserver::Identity::master(user));
         server.register_version(machine::version::VERSION);
         snapshot::status::register(&server, &config.data_dir, config.snapshots.as_ref());
+        snapshot::download::register(&server, &config.data_dir, &config.snapshot_secret);
         let watchdog = Watchdog::default();
         let (for_health, for_metrics) = (watchdog.clone(), watchdog.clone());
         let schedules = config.schedules;
@@ -151,8 +152,16 @@ impl ControlPlane {
             has_scheduler.then_some(config.profiles),
             watchdog.clone(),
         ));
+        let reseal_task =
+            snapshot::reseal::run(server.snapshots(), config.data_dir.clone(), config.snapshot_secret.clone());
+        tasks.spawn(async move {
+            reseal_task.await;
+            "the encryption of existing snapshots"
+        });
+        let cluster = snapshot::etcd::encrypting(server.etcd_cluster(), &config.data_dir, &config.snapshot_secret);
         if let Some(schedule) = config.snapshots {
-            let schedule_task = snapshot::run_schedule(server.snapshots(), config.data_dir, schedule);
+            let schedule_task =
+                snapshot::run_schedule(server.snapshots(), config.data_dir, schedule, config.snapshot_secret);
             tasks.spawn(async move {
                 schedule_task.await;
                 "the snapshot scheduler"
@@ -161,7 +170,6 @@ impl ControlPlane {
         let (mut etcd_tasks, stopping) = (JoinSet::new(), watch::Sender::new(false));
         if let Some((listener, listen)) = etcd {
             let store = store.clone();
-            let cluster = server.etcd_cluster();
             let tls = server.etcd_tls();
             let tls = move || matches!(listen, EtcdListen::Tls(_)).then(&tls);
             let mut stopping = stopping.subscribe();
@@ -192,7 +200,7 @@ impl ControlPlane {
     pub fn join_instructions(&self, token_display: TokenDisplay, data_dir: &Path) -> String {
         match token_display {
             TokenDisplay::Inline => {
-                let token = apiserver::derive_one_day_token(&self.server.join_token());
+                let token = self.server.one_day_token();
                 format!("join with:  minik8s agent --join {} --token {token}", self.server.join_url())
             }
             TokenDisplay::ByCommand => format!(
@@ -394,6 +402,7 @@ mod tests {
             history: Default::default(),
             controllers: flags::Controllers::default(),
             snapshots: None,
+            snapshot_secret: Default::default(),
             datastore: None,
             schedules: Vec::new(),
             is_development: false,

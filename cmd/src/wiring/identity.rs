@@ -151,7 +151,7 @@ mod tests {
             ("server-token kubeconfig.yaml rejoin", None, true, false, true),
         ] {
             let dir = tempfile::tempdir().unwrap();
-            files.split_whitespace().for_each(|name| fs::write(dir.path().join(name), "").unwrap());
+            files.split_whitespace().for_each(|name| fs::write(dir.path().join(name), "m8s1.ab.c").unwrap());
             if let Some(next_start) = &next_start {
                 next_start.save(dir.path()).unwrap();
             }

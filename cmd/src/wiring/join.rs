@@ -13,18 +13,20 @@ use api::{
     cluster_api::{ServerJoinRequest, ServerJoinResponse, paths},
     components::{Component, Disabled},
 };
-use apiserver::save_join_response;
+use apiserver::{save_join_response, snapshot_passphrase};
 use cluster_settings::local::Export;
 use machine::data_dir::{KEPT_TOKEN_FILE, store_dir};
 use node::registration::bootstrap::{JoinFailure, Token, ca_hash, post_with_token};
 use serde::Serialize;
-use utils::AtomicFile;
+use utils::{AtomicFile, KeyFile};
 
 use super::credential::Credential;
 
 /// Delay after all servers have been tried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const CA_FILE: &str = "tls/ca.crt";
+/// The certificate and the key that a server shows to its peers.
+const CLIENT_FILES: [&str; 2] = ["tls/apiserver-node-client.crt", "tls/apiserver-node-client.key"];
 
 /// Formats the command that joins another server through `url`. The server token grants full access, so only its
 /// location is shown.
@@ -62,8 +64,8 @@ pub fn pending_rejoin(data_dir: &Path) -> Result<Option<(Vec<String>, String)>> 
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
     };
-    let token = data_dir.join("server-token");
-    let token = fs::read_to_string(&token).with_context(|| format!("read {}", token.display()))?;
+    let missing = || format!("{} is missing", apiserver::shared_file_path(data_dir, "server-token").display());
+    let token = apiserver::fresh_server_token(data_dir)?.with_context(missing)?;
     Ok(Some((vec![url], token)))
 }
 
@@ -93,19 +95,20 @@ pub fn keeps_agent_token(data_dir: &Path, token: Option<&str>) -> bool {
 /// Remembers that a server with `--join` [keeps its agent token](keeps_agent_token), and then fails for another token.
 /// That may be meant for agents or for servers, and either guess could give the agents all of the cluster's keys.
 pub fn track_agent_token(data_dir: &Path, token: Option<&str>, has_join: bool, cluster_init: bool) -> Result<()> {
-    let path = data_dir.join(KEPT_TOKEN_FILE);
+    let file = KeyFile::new(data_dir, KEPT_TOKEN_FILE);
+    let path = file.path();
     if !has_join || cluster_init || !is_member(data_dir) {
         if path.exists() {
-            fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))?;
+            file.remove().with_context(|| format!("remove {}", path.display()))?;
         }
         return Ok(());
     }
     let Some(token) = token else { return Ok(()) };
-    if has_secret(data_dir, KEPT_TOKEN_FILE, token) || has_secret(data_dir, "server-token", token) {
+    if has_secret(data_dir, KEPT_TOKEN_FILE, token) || is_server_token(data_dir, token) {
         return Ok(());
     }
     if keeps_agent_token(data_dir, Some(token)) {
-        return AtomicFile::new(&path).write(token).with_context(|| format!("write {}", path.display()));
+        return file.write(token).with_context(|| format!("write {}", path.display()));
     }
     ensure!(
         !path.exists(),
@@ -123,6 +126,13 @@ fn is_member(data_dir: &Path) -> bool {
 fn has_secret(data_dir: &Path, name: &str, token: &str) -> bool {
     let stored = fs::read_to_string(data_dir.join(name)).unwrap_or_default();
     !secret_of(token).is_empty() && secret_of(token) == secret_of(&stored)
+}
+
+/// Whether `token` is the server token, of today or of an earlier day.
+fn is_server_token(data_dir: &Path, token: &str) -> bool {
+    let stored = fs::read_to_string(data_dir.join("server-token")).unwrap_or_default();
+    let is_same_secret = snapshot_passphrase(token) == snapshot_passphrase(&stored);
+    has_secret(data_dir, "server-token", token) || (token.starts_with("m8s1.") && is_same_secret)
 }
 
 /// Returns the secret of a whole token, or else the text itself.
@@ -203,10 +213,16 @@ async fn post(
 ) -> Result<Result<String, String>> {
     let trusted_ca_hash = stored_ca(data_dir)?.as_deref().and_then(ca_hash);
     let token = Token::parse(&credential.resolve(servers, trusted_ca_hash).await?)?;
+    let client_pem = rejoin_identity(data_dir);
     let mut last_reported = String::new();
     loop {
         for server in servers {
-            match post_with_token(server.trim_end_matches('/'), &token, path, body).await {
+            let url = server.trim_end_matches('/');
+            let mut response = post_with_token(None, url, &token, path, body).await;
+            if matches!(response, Err(JoinFailure::Fatal(_))) && client_pem.is_some() {
+                response = post_with_token(client_pem.as_deref(), url, &token, path, body).await;
+            }
+            match response {
                 Ok(response) => return Ok(Ok(response)),
                 Err(JoinFailure::Fatal(error)) => return Ok(Err(format!("join {server}: {error}"))),
                 Err(JoinFailure::WrongCluster(reason)) => return Ok(Err(format!("join {server}: {reason}"))),
@@ -220,6 +236,16 @@ async fn post(
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Returns the client certificate of a server that rejoins. Its token may have ended: a restore on a new machine
+/// replaces all tokens.
+fn rejoin_identity(data_dir: &Path) -> Option<Vec<u8>> {
+    if !rejoin_file(data_dir).exists() {
+        return None;
+    }
+    let [certificate, key] = CLIENT_FILES.map(|name| fs::read(data_dir.join(name)).ok());
+    Some([certificate?, key?].concat())
 }
 
 #[cfg(test)]

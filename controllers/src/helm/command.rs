@@ -1,6 +1,7 @@
 //! Translates a HelmChart into Helm's arguments and input files. An error is a message that starts with the field.
 //!
-//! Users' text appears only in files, after the `=` of an option, and in operands.
+//! Users' text appears only in files, after the `=` of an option, and in operands. Credentials and the strings
+//! of `spec.set` appear only in files.
 
 use std::collections::BTreeMap;
 
@@ -18,14 +19,19 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::{HelmChart, crds};
+use super::{
+    HelmChart, crds,
+    repository::{self, Login},
+};
 use crate::framework::plan::{merge_diff, value};
 
 /// Where the Job mounts [`Command::files`].
 pub const INPUT_DIR: &str = "/input";
-/// The keys of a basic-auth Secret, which are also the names of Helm's options.
-pub const CREDENTIALS: [&str; 2] = ["username", "password"];
+/// Helm's home and cache directory, which the Job's containers share.
+pub const HOME_DIR: &str = "/tmp";
 
+/// The keys of a basic-auth Secret.
+const CREDENTIALS: [&str; 2] = ["username", "password"];
 /// Helm's default.
 const DEFAULT_TIMEOUT: &str = "5m";
 /// The size limit of the Secret that holds the files.
@@ -41,6 +47,8 @@ pub struct Command {
     /// The subcommand and its options.
     pub options: Vec<String>,
     pub operands: Vec<String>,
+    /// The arguments of a run of Helm that precedes the command, if any.
+    pub preparation: Vec<String>,
     pub files: Files,
     pub timeout_seconds: i64,
     /// Covers only what users wrote, so that a new minik8s version does not upgrade releases.
@@ -64,13 +72,29 @@ pub fn install(chart: &HelmChart, config: &Value, sources: &Sources) -> Result<C
     ] {
         builder.command.options.extend(is_true(spec, field).then(|| option.to_owned()));
     }
-    builder.add_chart(spec)?;
-    builder.add_credentials(spec, sources)?;
+    let login = match get(spec, "authSecret") {
+        Some(reference) => builder.add_auth_secret(reference, sources)?,
+        None => None,
+    };
+    let docker_config = get(spec, "dockerRegistrySecret")
+        .map(|reference| secret_key(sources, "spec.dockerRegistrySecret", reference, ".dockerconfigjson"))
+        .transpose()?;
+    if let Some(data) = docker_config {
+        builder.track(data);
+    }
     builder.add_ca(spec, sources)?;
+    let chart_operand = builder.add_chart(spec, login.as_ref())?;
+    if let Some(login) = login.filter(|_| chart_operand.starts_with("oci://")) {
+        let merged = repository::with_login(docker_config, &chart_operand, &login)?;
+        builder.add_file_option("registry-config", merged.as_bytes())?;
+    } else if let Some(data) = docker_config {
+        builder.add_file_option("registry-config", data)?;
+    }
+    builder.command.operands.push(chart_operand);
     builder.add_values("spec", spec, sources)?;
     builder.add_values("HelmChartConfig spec", config, sources)?;
     for (key, value) in spec["set"].as_object().into_iter().flatten() {
-        builder.command.options.push(set_option(key, value)?);
+        builder.add_set(key, value)?;
     }
     Ok(builder.finish())
 }
@@ -111,21 +135,28 @@ impl Builder {
         Command { input_hash: hex::encode(self.hash.finalize()), ..self.command }
     }
 
-    fn add_chart(&mut self, spec: &Value) -> Result<(), String> {
+    /// Returns the operand that names the chart.
+    fn add_chart(&mut self, spec: &Value, login: Option<&Login>) -> Result<String, String> {
         if let Some(content) = non_empty_str(spec, "chartContent") {
             let content: String = content.split_ascii_whitespace().collect();
             let archive: ByteString = object::from_value(&content.into())
                 .map_err(|_| "spec.chartContent: must be a chart archive in base64")?;
-            let path = self.add_file("chart.tgz", &archive.0)?;
-            self.command.operands.push(path);
-            return Ok(());
+            return self.add_file("chart.tgz", &archive.0);
         }
         let chart = non_empty_str(spec, "chart").ok_or("spec.chart: required unless spec.chartContent is set")?;
         if chart.contains("%{KUBERNETES_API}%") {
             return Err("spec.chart: the API server does not serve static charts: use spec.chartContent".into());
         }
         let is_url = |text: &str| ["https://", "http://", "oci://"].iter().any(|scheme| text.starts_with(scheme));
+        let is_private =
+            |url: &str| !url.starts_with("oci://") && (login.is_some() || repository::has_credentials(url));
         let operand = match non_empty_str(spec, "repo") {
+            None if is_url(chart) && is_private(chart) => {
+                self.add_repository(spec, chart, login)?;
+                self.add_file(repository::INDEX_FILE, repository::index_of(chart).as_bytes())?;
+                // Helm ignores the version of a chart's URL.
+                return Ok(format!("{}/{}", repository::NAME, repository::CHART));
+            }
             None if is_url(chart) => chart.to_owned(),
             None => return Err("spec.repo: required unless spec.chart is a URL".into()),
             Some(_) if is_url(chart) => {
@@ -138,47 +169,68 @@ impl Builder {
                 format!("{}/{chart}", repo.trim_end_matches('/'))
             }
             Some(repo) => {
-                self.command.options.push(format!("--repo={repo}"));
                 // In `alias/name`, the alias stands for the repository.
-                chart.rsplit('/').next().unwrap_or(chart).to_owned()
+                let name = chart.rsplit('/').next().unwrap_or(chart);
+                if is_private(repo) {
+                    let options = self.add_repository(spec, repo, login)?;
+                    self.command.preparation =
+                        ["repo", "update"].map(str::to_owned).into_iter().chain(options).collect();
+                    format!("{}/{name}", repository::NAME)
+                } else {
+                    self.command.options.push(format!("--repo={repo}"));
+                    name.to_owned()
+                }
             }
         };
-        self.command.operands.push(operand);
+        if operand.starts_with("oci://") && repository::has_credentials(&operand) {
+            return Err("spec.chart: an oci:// reference takes no credentials: use spec.authSecret".into());
+        }
         self.command.options.extend(non_empty_str(spec, "version").map(|version| format!("--version={version}")));
-        Ok(())
+        Ok(operand)
     }
 
-    fn add_credentials(&mut self, spec: &Value, sources: &Sources) -> Result<(), String> {
-        if let Some(reference) = get(spec, "authSecret") {
-            self.add_auth_secret(reference, sources)?;
-        }
-        if let Some(reference) = get(spec, "dockerRegistrySecret") {
-            let data = secret_key(sources, "spec.dockerRegistrySecret", reference, ".dockerconfigjson")?;
-            self.track(data);
-            self.add_file_option("registry-config", data)?;
-        }
-        Ok(())
+    /// Describes the repository at `url` in a file. Returns the options that make Helm read it.
+    fn add_repository(&mut self, spec: &Value, url: &str, login: Option<&Login>) -> Result<[String; 2], String> {
+        let path_of = |option: &str| {
+            let prefix = format!("--{option}=");
+            self.command.options.iter().find_map(|given| given.strip_prefix(prefix.as_str())).unwrap_or_default()
+        };
+        let config = repository::config(&repository::Entry {
+            url,
+            login: login.unwrap_or(&Login::default()),
+            cert_file: path_of("cert-file"),
+            key_file: path_of("key-file"),
+            ca_file: path_of("ca-file"),
+            insecure_skip_tls_verify: is_true(spec, "insecureSkipTLSVerify"),
+            pass_credentials_all: is_true(spec, "authPassCredentials"),
+        });
+        let path = self.add_file("repositories.yaml", config.as_bytes())?;
+        let options = [format!("--repository-config={path}"), format!("--repository-cache={HOME_DIR}")];
+        self.command.options.extend_from_slice(&options);
+        Ok(options)
     }
 
-    /// Adds a password, a client certificate, or both.
-    fn add_auth_secret(&mut self, reference: &Value, sources: &Sources) -> Result<(), String> {
+    /// Adds the client certificate, and returns the password. A Secret has either or both.
+    fn add_auth_secret(&mut self, reference: &Value, sources: &Sources) -> Result<Option<Login>, String> {
         let read = |key: &str| secret_key(sources, "spec.authSecret", reference, key);
         let has_password = CREDENTIALS.into_iter().any(|key| read(key).is_ok());
         // Next to a password, a `tls.crt` without a key is a CA for another reader of the Secret.
         let has_certificate = read("tls.key").is_ok() || !has_password && read("tls.crt").is_ok();
+        let mut login = None;
         if has_password || !has_certificate {
-            for key in CREDENTIALS {
-                let data = read(key)?;
-                self.track(data);
-                self.add_file(key, data)?;
-            }
+            let username = read("username")?;
+            let password = read("password")?;
+            self.track(username);
+            self.track(password);
+            let text = |data: &[u8]| String::from_utf8_lossy(data).into_owned();
+            login = Some(Login { username: text(username), password: text(password) });
         }
         if has_certificate {
             // Not tracked, because a renewal is no reason to upgrade the release.
             self.add_file_option("cert-file", read("tls.crt")?)?;
             self.add_file_option("key-file", read("tls.key")?)?;
         }
-        Ok(())
+        Ok(login)
     }
 
     fn add_ca(&mut self, spec: &Value, sources: &Sources) -> Result<(), String> {
@@ -222,6 +274,26 @@ impl Builder {
         Ok(())
     }
 
+    /// Adds one entry of `spec.set`. As in k3s, `"true"`, `"false"` and `"null"` are typed, and a comma is literal
+    /// whether or not it is escaped.
+    fn add_set(&mut self, key: &str, value: &Value) -> Result<(), String> {
+        if key.is_empty() || key.contains(['=', ',']) || key.ends_with('\\') {
+            return Err(format!("spec.set: {key:?} is not the path of a value: use spec.values for such a key"));
+        }
+        let option = match value.as_str() {
+            None => format!("--set={key}={value}"),
+            Some(text) if ["true", "false", "null"].iter().any(|word| text.eq_ignore_ascii_case(word)) => {
+                format!("--set={key}={text}")
+            }
+            Some(text) => {
+                let path = self.add_file(&format!("set-{}", self.command.files.len()), unescape(text).as_bytes())?;
+                format!("--set-file={key}={path}")
+            }
+        };
+        self.command.options.push(option);
+        Ok(())
+    }
+
     /// Makes a change of referenced data upgrade the release.
     fn track(&mut self, data: &[u8]) {
         self.hash.update(Sha256::digest(data));
@@ -250,28 +322,14 @@ fn secret_key<'a>(sources: &'a Sources, field: &str, reference: &Value, key: &st
     files.get(key).map(|data| data.0.as_slice()).ok_or_else(|| format!("{field}: Secret {name:?} has no key {key:?}"))
 }
 
-/// Formats one entry of `spec.set`. As in k3s, `"true"`, `"false"` and `"null"` are typed, and a comma is literal
-/// whether or not it is escaped.
-fn set_option(key: &str, value: &Value) -> Result<String, String> {
-    if key.is_empty() || key.contains(['=', ',']) || key.ends_with('\\') {
-        return Err(format!("spec.set: {key:?} is not the path of a value: use spec.values for such a key"));
+/// Removes the backslashes that escape a character in a value of Helm's `--set`.
+fn unescape(text: &str) -> String {
+    let mut plain = String::new();
+    let mut characters = text.chars();
+    while let Some(character) = characters.next() {
+        plain.extend(if character == '\\' { characters.next() } else { Some(character) });
     }
-    let Some(text) = value.as_str() else {
-        return Ok(format!("--set={key}={value}"));
-    };
-    if ["true", "false", "null"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
-        return Ok(format!("--set={key}={text}"));
-    }
-    let (mut option, mut is_escaped) = (format!("--set-string={key}="), false);
-    for (index, character) in text.char_indices() {
-        // A leading brace would start a list, and the text after the list another assignment.
-        if character == ',' && !is_escaped || character == '{' && index == 0 {
-            option.push('\\');
-        }
-        option.push(character);
-        is_escaped = character == '\\' && !is_escaped;
-    }
-    Ok(option)
+    plain
 }
 
 /// Refuses a security context with a field that the API server would drop from the Job.

@@ -17,8 +17,9 @@ use sha2::{Digest, Sha256};
 
 use super::{
     Input, access,
-    command::{CREDENTIALS, Command, INPUT_DIR},
+    command::{Command, HOME_DIR, INPUT_DIR},
     release::RUN_LABEL,
+    repository::INDEX_FILE,
 };
 use crate::framework::plan::{Action, EventNote, ObjectRef, Plan, Resource, Step, Write, reference};
 
@@ -126,12 +127,6 @@ fn pod_spec(input: &Input, command: &Command, account: &ObjectRef, secret: &Obje
     // The kubelet expands `$(NAME)` in arguments.
     let escape = |argument: &String| argument.replace('$', "$$");
     let mut args: Vec<String> = command.options.iter().map(escape).collect();
-    let mut env = vec![json!({"name": "HOME", "value": "/tmp"})];
-    for key in CREDENTIALS.into_iter().filter(|key| command.files.contains_key(*key)) {
-        let variable = format!("REPO_{}", key.to_uppercase());
-        args.push(format!("--{key}=$({variable})"));
-        env.push(json!({"name": variable, "valueFrom": {"secretKeyRef": {"name": secret.name, "key": key}}}));
-    }
     if !object::is_deleting(&input.chart) {
         args.push(format!("--labels={RUN_LABEL}={}", input.now.as_millisecond()));
     }
@@ -144,6 +139,28 @@ fn pod_spec(input: &Input, command: &Command, account: &ObjectRef, secret: &Obje
     let context = json!({
         "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]},
     });
+    let context = with_overrides(context, get(spec, "securityContext"));
+    let mut mounts =
+        vec![json!({"name": "input", "mountPath": INPUT_DIR}), json!({"name": "tmp", "mountPath": HOME_DIR})];
+    if command.files.contains_key(INDEX_FILE) {
+        mounts.push(json!({"name": "input", "subPath": INDEX_FILE, "mountPath": format!("{HOME_DIR}/{INDEX_FILE}")}));
+    }
+    // Every user who may list pods reads the termination message.
+    let message_policy = if input.has_secrets() { "File" } else { "FallbackToLogsOnError" };
+    let container = |name: &str, args: &[String]| {
+        json!({
+            "name": name,
+            "image": input.image(),
+            "command": ["helm"],
+            "args": args,
+            "env": [{"name": "HOME", "value": HOME_DIR}],
+            // Without charts, because Helm prefers a local file with the chart's name to the repository.
+            "workingDir": HOME_DIR,
+            "terminationMessagePolicy": message_policy,
+            "securityContext": context,
+            "volumeMounts": mounts,
+        })
+    };
     let mut pod = json!({
         "restartPolicy": "Never",
         "serviceAccountName": input.chart.service_account().unwrap_or(&account.name),
@@ -151,20 +168,12 @@ fn pod_spec(input: &Input, command: &Command, account: &ObjectRef, secret: &Obje
         // A Service named `helm` would set variables with Helm's prefix.
         "enableServiceLinks": false,
         "securityContext": with_overrides(pod_context, get(spec, "podSecurityContext")),
-        "containers": [{
-            "name": "helm",
-            "image": input.image(),
-            "command": ["helm"],
-            "args": args,
-            "env": env,
-            // Empty, because Helm prefers a local file with the chart's name to the repository.
-            "workingDir": "/tmp",
-            "terminationMessagePolicy": "FallbackToLogsOnError",
-            "securityContext": with_overrides(context, get(spec, "securityContext")),
-            "volumeMounts": [{"name": "input", "mountPath": INPUT_DIR}, {"name": "tmp", "mountPath": "/tmp"}],
-        }],
+        "containers": [container("helm", &args)],
         "volumes": [{"name": "input", "secret": {"secretName": secret.name}}, {"name": "tmp", "emptyDir": {}}],
     });
+    if !command.preparation.is_empty() {
+        pod["initContainers"] = json!([container("index", &command.preparation)]);
+    }
     if is_true(spec, "bootstrap") {
         pod["hostNetwork"] = true.into();
         pod["dnsPolicy"] = "Default".into();
@@ -228,10 +237,18 @@ pub(super) fn scheduling_failure(input: &Input) -> Option<&str> {
 /// Returns Helm's error, or why the Job ended without one.
 pub(super) fn error(input: &Input, job: &Job) -> String {
     let log = container_states(input).find_map(|state| state.terminated.as_ref()?.message.as_deref());
-    let text = match log.filter(|log| !log.trim().is_empty()) {
+    let text = match log.filter(|log| !log.trim().is_empty() && !input.has_secrets()) {
         Some(log) => &log[log.find("Error: ").unwrap_or(0)..],
         None if condition(job, "Failed").is_some_and(|failed| failed.reason.as_deref() == Some("DeadlineExceeded")) => {
             "the Job did not finish before its deadline"
+        }
+        None if input.has_secrets() && container_states(input).any(has_failed) => {
+            return format!(
+                "Helm has failed. Its error can quote a password, so it is only in the log: kubectl -n {} logs job/{} \
+                 --all-containers",
+                object::namespace(job),
+                object::name(job)
+            );
         }
         None => "the Job's pod was killed or deleted",
     };
@@ -239,8 +256,13 @@ pub(super) fn error(input: &Input, job: &Job) -> String {
 }
 
 fn container_states(input: &Input) -> impl Iterator<Item = &ContainerState> {
-    let statuses = pods(input).filter_map(|pod| pod.status.as_ref()?.container_statuses.as_ref());
-    statuses.flatten().filter_map(|status| status.state.as_ref())
+    let statuses = pods(input).filter_map(|pod| pod.status.as_ref());
+    let lists = statuses.flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
+    lists.flatten().flatten().filter_map(|status| status.state.as_ref())
+}
+
+fn has_failed(state: &ContainerState) -> bool {
+    state.terminated.as_ref().is_some_and(|exit| exit.exit_code != 0)
 }
 
 fn condition<'a>(job: &'a Job, type_: &str) -> Option<&'a JobCondition> {

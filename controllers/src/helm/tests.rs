@@ -1,5 +1,5 @@
 use k8s_openapi::ByteString;
-use kinds::policy::helm_chart::{CHARTS, Source, TRUSTED_NODE_LABEL, WRITER_NAMESPACE_ANNOTATION};
+use kinds::policy::helm_chart::{CHARTS, TRUSTED_NODE_LABEL, WRITER_NAMESPACE_ANNOTATION};
 use serde::de::DeserializeOwned;
 
 use super::*;
@@ -239,9 +239,8 @@ fn fields_become_arguments_and_text_stays_text() {
         (json!({"chart": "alias/c", "repo": "https://r", "version": "-1"}), " --repo=https://r --version=-1 "),
         (json!({"chart": "c", "repo": "oci://r/"}), " -- web oci://r/c"),
         (json!({"chartContent": "YW\nJj"}), " -- web /input/chart.tgz"),
-        (json!({"set": {"a": 1, "b": "true", "c": "1"}}), " --set=a=1 --set=b=true --set-string=c=1 "),
-        (json!({"set": {"a": r"{x},b=$(HOME)\,\\,"}}), r" --set-string=a=\{x}\,b=$$(HOME)\,\\\, "),
-        (json!({"authSecret": {"name": "s"}}), " --password=$(REPO_PASSWORD) "),
+        (json!({"set": {"a": 1, "b": "true", "c": "1"}}), " --set=a=1 --set=b=true --set-file=c=/input/set-0 "),
+        (json!({"set": {"$(HOME)": 1}}), " --set=$$(HOME)=1 "),
         (json!({"dockerRegistrySecret": {"name": "s"}}), " --registry-config=/input/registry-config-0 "),
         (json!({"repoCA": "PEM", "takeOwnership": true}), " --take-ownership --ca-file=/input/ca-file-0 "),
     ] {
@@ -252,11 +251,56 @@ fn fields_become_arguments_and_text_stays_text() {
 }
 
 #[test]
+fn credentials_are_only_in_files() {
+    let login = json!({"name": "s"});
+    let password = r#""password":"hunter2""#;
+    for (spec, operand, file, content) in [
+        (json!({"repo": "https://r", "chart": "c", "authSecret": login}), "private/c", "repositories.yaml", password),
+        (json!({"repo": "https://u:hunter2@r", "chart": "c"}), "private/c", "repositories.yaml", "u:hunter2@r"),
+        (json!({"chart": "https://r/c.tgz", "authSecret": login}), "private/chart", "repositories.yaml", password),
+        (json!({"chart": "https://r/c.tgz?token=hunter2"}), "private/chart", "private-index.yaml", "token=hunter2"),
+        (json!({"authSecret": login}), "oci://r/web", "registry-config-0", r#""r":{"auth":"aHVudGVyMjpodW50ZXIy"}"#),
+        (json!({"set": {"a": r"{hunter2},$(HOME)\,\\,"}}), "oci://r/web", "set-0", r"{hunter2},$(HOME),\,"),
+    ] {
+        let input = input(&spec);
+        let job = created_job(&input);
+        assert!(!job.to_string().contains("hunter2") && !job.to_string().contains("secretKeyRef"), "{job}");
+        assert!(arguments(&input).ends_with(operand), "{job}");
+        assert_eq!(job["spec"]["template"]["spec"]["initContainers"].is_array(), operand == "private/c", "{job}");
+        let files = command::install(&input.chart, &input.config, &input.sources).expect("a command").files;
+        let text = String::from_utf8_lossy(&files[file].0);
+        assert!(text.contains(content), "{text}");
+    }
+}
+
+#[test]
+fn error_of_a_job_with_secrets_stays_in_its_log() {
+    for (spec, is_copied) in [
+        (json!({}), true),
+        (json!({"valuesSecrets": [{"name": "s", "keys": ["k"]}]}), false),
+        (json!({"repo": "https://u:hunter2@r", "chart": "c"}), false),
+        (json!({"valuesContent": "a: hunter2"}), false),
+        (json!({"values": {"a": "hunter2"}}), false),
+        (json!({"set": {"a": "hunter2"}}), false),
+    ] {
+        let mut input = input(&spec);
+        assert_eq!(created_job(&input).to_string().contains("FallbackToLogsOnError"), is_copied, "{spec}");
+        run_job(&mut input, "Failed");
+        let state = json!({"terminated": {"exitCode": 1, "message": "Error: hunter2"}});
+        let container =
+            json!({"name": "helm", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state});
+        input.pods[0].status = Some(typed(json!({"phase": "Failed", "containerStatuses": [container]})));
+        let error = job::error(&input, input.job.as_ref().expect("a Job"));
+        assert_eq!([error.contains("hunter2"), error.contains("kubectl")], [is_copied, !is_copied], "{error}");
+    }
+}
+
+#[test]
 fn auth_secret_has_a_password_or_a_client_certificate() {
     for (keys, expected) in [
         ("tls.crt tls.key", " --cert-file=/input/cert-file-0 --key-file=/input/key-file-1 --labels"),
-        ("tls.crt tls.key username password", " --key-file=/input/key-file-3 --username="),
-        ("tls.crt username password", " --timeout=5m --username="),
+        ("tls.crt tls.key username password", " --key-file=/input/key-file-1 --registry-config="),
+        ("tls.crt username password", " --timeout=5m --registry-config="),
         ("tls.crt", r#"spec.authSecret: Secret "s" has no key "tls.key""#),
         ("token", r#"spec.authSecret: Secret "s" has no key "username""#),
     ] {

@@ -29,7 +29,7 @@ build_disk() {
   cp -r "$here" "$dir/disk"
   cp "$here/../../lib/network.sh" "$dir/disk"
   cp "$script" "$dir/disk/script.sh"
-  [ ${#files[@]} = 0 ] || cp -r "${files[@]}" "$dir/disk"
+  [ ${#files[@]} = 0 ] || cp -rH "${files[@]}" "$dir/disk"
   mkdir "$dir/disk/bin"
   [ "$variant" = arm64 ] || install "$(command -v kubectl)" "$dir/disk/bin/kubectl"
   [ -z "$binary" ] || install "$binary" "$dir/disk/bin/minik8s"

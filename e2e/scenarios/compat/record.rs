@@ -132,7 +132,8 @@ fn record_store(release: &Release, cluster: &mut Cluster) -> Result<()> {
         cluster,
         &format!(
             "rm -f {encrypted}
-             $MINIK8S snapshot save --data-dir m snapshot; gzip -9n <snapshot >{plain}
+             kubectl --kubeconfig m/kubeconfig.yaml get --raw /minik8s/v1/snapshot >snapshot
+             gzip -9n <snapshot >{plain}
              $MINIK8S snapshot save --data-dir m --passphrase-file {passphrase} {encrypted}
              gzip -9n <objects.json >{objects}",
             plain = release.file(SNAPSHOT),

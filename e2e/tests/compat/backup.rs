@@ -44,7 +44,8 @@ fn cluster_is_restored_with_its_volume() -> Result<()> {
         fs::remove_dir_all(cluster.path("m"))?;
         backup.run(&cluster, "restore")?;
         cluster.start_server()?;
-        check_cluster(&cluster, release, &backup.objects).with_context(|| format!("the backup of {release}"))?;
+        check_cluster(&cluster, release, &backup.objects, &["tls/ca.crt"])
+            .with_context(|| format!("the backup of {release}"))?;
 
         // Only a new token may take an old node's name. Agents are started with the one in this file.
         fs::write(cluster.path("m/token"), shell::run(&cluster, "$MINIK8S token create")?)?;

@@ -69,14 +69,17 @@ fn data_directories_and_snapshots_of_earlier_releases_open() -> Result<()> {
             fs::remove_dir_all(&data_dir)?;
             cluster.server_host.sh(&format!("cd {} && {unpack}", directory(release).display()))?;
             cluster.start_server()?;
-            check_cluster(&cluster, release, &recorded).with_context(|| format!("the {source} of {release}"))?;
+            // Nodes and other servers rely on these staying the same. A restore replaces the tokens.
+            let kept =
+                if source == "data directory" { ["tls/ca.crt", "server-token"].as_slice() } else { &["tls/ca.crt"] };
+            check_cluster(&cluster, release, &recorded, kept).with_context(|| format!("the {source} of {release}"))?;
             cluster.stop_server()?;
         }
     }
     Ok(())
 }
 
-fn check_cluster(cluster: &Cluster, release: &str, recorded: &Objects) -> Result<()> {
+fn check_cluster(cluster: &Cluster, release: &str, recorded: &Objects, kept_files: &[&str]) -> Result<()> {
     let current = objects::list(cluster, recorded.keys())?;
     let differences = objects::differences(recorded, &current);
     ensure!(differences.is_empty(), "{}", differences.join("\n"));
@@ -84,9 +87,8 @@ fn check_cluster(cluster: &Cluster, release: &str, recorded: &Objects) -> Result
     let is_resurrected = current["/api/v1/configmaps"].iter().any(|object| object["metadata"]["name"] == "deleted");
     ensure!(!is_resurrected, "a deleted ConfigMap is back");
 
-    // Nodes and other servers rely on the CA and the server token staying the same.
     let (archive, data_dir) = (directory(release).join(DATA_DIR_ARCHIVE), cluster.path("m"));
-    for file in ["tls/ca.crt", "server-token"] {
+    for file in kept_files {
         sh(&format!("tar -xzOf {} ./{file} | cmp - {}/{file}", archive.display(), data_dir.display()))?;
     }
     for token in recorded["/api/v1/secrets"].iter().filter_map(|secret| secret["data"]["token"].as_str()) {

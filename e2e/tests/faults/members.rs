@@ -181,7 +181,7 @@ fn removed_server_and_wrong_token_are_rejected() -> Result<()> {
         let url = format!("https://{}:6443", servers.all[0].host.address);
         let token = servers.token().to_owned();
         let agent_token = servers.all[0].read("token")?;
-        // A token has the form `m8s1.<SHA-256 of the CA certificate>.<secret>`.
+        // A token starts with `m8s1.<SHA-256 of the CA certificate>`, and ends with a secret.
         let (head, secret) = token.rsplit_once('.').unwrap_or_default();
         for (description, bad_token) in [
             ("a secret that is not the cluster's", format!("{head}.00000000000000000000000000000000")),

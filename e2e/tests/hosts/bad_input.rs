@@ -41,8 +41,8 @@ fn assert_fails(cluster: &Cluster, args: &[&str], code: i32, fragments: &[&str])
 fn invalid_input_fails_with_a_clear_error() -> Result<()> {
     let cluster = Cluster::start("bad", &["a"])?;
     let token = fs::read_to_string(cluster.path("m/token"))?.trim().to_owned();
-    // A token has the form `m8s1.<SHA-256 of the CA certificate>.<secret>`.
-    let (head, secret) = token.rsplit_once('.').context("a token of three parts")?;
+    // A token starts with `m8s1.<SHA-256 of the CA certificate>`, and ends with a secret.
+    let (head, secret) = token.rsplit_once('.').context("a token with dots")?;
     let server = format!("https://{}:6443", cluster.server_host.address);
     let (data, run_dir) = (cluster.path("bad").display().to_string(), cluster.path("bad-run").display().to_string());
     let agent = |token: &str| {

@@ -33,6 +33,48 @@ fn assert_prints(machine: &Machine, line: &str, expected: &[&str]) -> Result<()>
 }
 
 #[test]
+fn users_kubeconfig_has_only_its_role_until_it_is_revoked() -> Result<()> {
+    let machine = two_clusters()?;
+    machine.sh("kubectl create namespace shop; kubectl create namespace blog")?;
+    let issue = "minik8s kubeconfig --name copy --user ann@example.org";
+    for (flags, error) in
+        [("", "needs a namespace"), ("-n shop,typo", "no namespace typo"), ("-n shop --role x", "no ClusterRole")]
+    {
+        assert_prints(&machine, &format!("! {issue} {flags} 2>&1"), &[error])?;
+    }
+    assert_prints(&machine, &format!("! {issue} -n shop 2>&1 >/dev/full"), &["revoked again"])?;
+    machine.sh(&format!(
+        "{issue} -n shop --role edit >edit.yaml
+        minik8s kubeconfig --kubeconfig root/.kube/config --user ann@example.org -n blog >view.yaml"
+    ))?;
+    let can = |file: &str, request: &str| {
+        machine.sh(&format!("kubectl --kubeconfig {file}.yaml auth can-i {request}")).is_ok()
+    };
+    wait(
+        "the roles' rules",
+        seconds(20),
+        || Ok((can("edit", "create pods") && can("view", "get pods")).then_some(())),
+    )?;
+    ensure!(!can("view", "create pods") && !can("view", "get pods -n shop") && !can("edit", "get pods -n blog"));
+
+    let list = "minik8s kubeconfig ls --name copy -o json | jq -c '[.kubeconfigs[] | .role + .state] | sort'";
+    machine.sh("kubectl -n shop label rolebindings --all minik8s.io/kubeconfig-")?;
+    assert_prints(&machine, list, &[r#"["editValid","viewValid"]"#])?;
+    for changed in ["true", "false"] {
+        assert_prints(
+            &machine,
+            "minik8s kubeconfig revoke ann@example.org --name copy -o json | jq .changed",
+            &[changed],
+        )?;
+    }
+    assert_prints(&machine, "! kubectl --kubeconfig edit.yaml get --raw /api 2>&1", &["You must be logged in"])?;
+    assert_prints(&machine, list, &[r#"["editRevoked","viewRevoked"]"#])?;
+    let left = machine.sh("kubectl get rolebindings,csr -A -o name")?;
+    ensure!(!left.contains("kubeconfig"), "{left}");
+    Ok(())
+}
+
+#[test]
 fn changes_go_to_the_chosen_cluster_and_reports_have_json() -> Result<()> {
     let machine = two_clusters()?;
     let flags = ["--data-dir /var/lib/minik8s ", "--data-dir /var/lib/minik8s-copy "];
@@ -54,8 +96,9 @@ fn changes_go_to_the_chosen_cluster_and_reports_have_json() -> Result<()> {
         echo | KUBECONFIG=typo script -qc 'minik8s token create --note typo' /dev/null
         ! echo | script -qec 'minik8s token create --note unanswered' /dev/null")?;
     for (flag, notes) in [("", "script"), ("--name copy", "context,sudo,variable")] {
-        let listed = machine
-            .sh(&format!("minik8s token list {flag} -o json | jq -r '[.tokens[].note] | sort | join(\",\")'"))?;
+        // The token files are listed too, without a time of creation.
+        let created = r#"[.tokens[] | select(.created != "") | .note] | sort | join(",")"#;
+        let listed = machine.sh(&format!("minik8s token list {flag} -o json | jq -r '{created}'"))?;
         ensure!(listed.trim() == notes, "{flag}: {listed}");
     }
 

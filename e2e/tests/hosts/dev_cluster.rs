@@ -1,95 +1,15 @@
 //! `minik8s dev --nodes`, `--detach`, `ls`, `stop`, `rm`, `save` and `--from`, its registry, and its ports at
 //! localhost.
 
-use std::{
-    fs,
-    process::{Command, Stdio},
-};
+use std::fs;
 
 use anyhow::{Context, Result, ensure};
 use e2e::{
-    host::{Host, Network, Running, binary, sh, stdout_of},
+    dev_machine::Machine,
+    host::{Running, sh},
     wait::{seconds, wait},
 };
 use serde_json::{Value, json};
-use tempfile::TempDir;
-
-/// A host whose default directories are in a temporary one. Dropping it removes its development clusters.
-struct Machine {
-    host: Host,
-    network: Network,
-    dir: TempDir,
-}
-
-impl Machine {
-    fn new(test: &str) -> Result<Machine> {
-        let mut network = Network::new(test)?;
-        let dir = tempfile::Builder::new().prefix(&format!("m8s-{test}-")).tempdir()?;
-        Ok(Machine { host: network.host(test, "h", "10.77.0.50")?, network, dir })
-    }
-
-    /// Builds a shell command that runs in the temporary directory, where `$M` is minik8s.
-    fn command(&self, line: &str) -> Result<Command> {
-        let mut command = self.host.command("sh");
-        command.args(["-ec", line]).current_dir(&self.dir).env("M", binary()?.canonicalize()?).env_remove("SUDO_USER");
-        for (variable, path) in [
-            ("MINIK8S_DATA_DIR", "data"),
-            ("MINIK8S_RUN_DIR", "run"),
-            ("MINIK8S_IMAGE_CACHE_DIR", "cache"),
-            ("KUBECONFIG", "data/kubeconfig.yaml"),
-            ("HOME", "home"),
-        ] {
-            command.env(variable, self.dir.path().join(path));
-        }
-        Ok(command)
-    }
-
-    fn sh(&self, line: &str) -> Result<String> {
-        stdout_of(self.command(line)?.output()?, line)
-    }
-
-    fn spawn(&self, line: &str) -> Result<Running> {
-        Ok(Running(self.command(&format!("exec {line}"))?.stdout(Stdio::null()).spawn()?))
-    }
-
-    fn prints(&self, line: &str, expected: &str) -> Result<()> {
-        let output = self.sh(line)?;
-        ensure!(output.contains(expected), "{line}: expected {expected:?} in {output:?}");
-        Ok(())
-    }
-
-    fn soon_prints(&self, line: &str, expected: &str) -> Result<()> {
-        wait("expected output", seconds(60), || self.prints(line, expected).map(Some))
-    }
-
-    fn fails(&self, line: &str, expected: &str) -> Result<()> {
-        self.prints(&format!("! {line} 2>&1"), expected)
-    }
-
-    fn create(&self, objects: &[Value]) -> Result<()> {
-        let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
-        fs::write(self.dir.path().join("objects.json"), list.to_string())?;
-        self.sh("kubectl create --validate=false -f objects.json").map(drop)
-    }
-
-    fn clusters(&self) -> Result<Value> {
-        Ok(serde_json::from_str::<Value>(&self.sh("$M dev ls -o json")?)?["clusters"].take())
-    }
-
-    /// Captures what a cluster changes outside its data directory.
-    fn state(&self) -> Result<String> {
-        self.sh(r#"nft -s list ruleset; ip -o link | cut -d' ' -f2; ip -4 -o addr; ip -4 route show table all; ss -Hltu
-            cat /proc/sys/net/ipv4/ip_forward; find . -maxdepth 1 -name 'run*'
-            grep -ls "$PWD" /proc/self/mountinfo /run/minik8s-claims/*.json || true
-            pgrep -af "$PWD" || true"#)
-    }
-}
-
-impl Drop for Machine {
-    fn drop(&mut self) {
-        let _ = self.sh("$M dev rm b || true; $M dev rm");
-    }
-}
 
 fn pod(name: &str, node: &str, image: &str, script: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"name": name}},
@@ -209,6 +129,49 @@ fn localhost_reaches_a_worker(machine: &Machine) -> Result<()> {
     machine.prints("curl -sS -m 2 localhost:8081", "no pod")?;
     drop(host_program);
     machine.soon_prints("curl -sS -m 2 localhost:8081", "trio-3")
+}
+
+#[test]
+fn other_machines_and_users_reach_only_what_is_opened() -> Result<()> {
+    let mut machine = Machine::new("devlo")?;
+    let neighbor = machine.network.host("devlo", "x", "10.77.0.200")?;
+    let curl = "curl -sk -m 2 --noproxy '*' -o /dev/null";
+    let is_open = |url: &str| neighbor.sh(&format!("{curl} {url}")).is_ok();
+    let _host_program = machine.spawn("busybox httpd -f -p 2222")?;
+    machine.sh("SUDO_UID=1234 $M dev --detach --node-name devlo --port 127.0.0.1:30080:30080,0.0.0.0:30081:30081
+        mkdir -p root/bin; cp \"$(command -v busybox)\" root/bin; ln -s busybox root/bin/sh; tar -C root -cf layer.tar .
+        skopeo --insecure-policy copy -q --dest-tls-verify=false tarball:layer.tar docker://localhost:5001/web:1")?;
+    let mut web = pod("web", "devlo", "localhost:5001/web:1", "exec busybox httpd -f");
+    web["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 9000}]);
+    let ports = [8080, 8081]
+        .map(|port| json!({"name": format!("p{port}"), "port": port, "targetPort": 80, "nodePort": port + 22_000}));
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"},
+        "spec": {"type": "LoadBalancer", "selector": {"name": "web"}, "ports": ports}});
+    machine.create(&[web, service])?;
+    machine.sh("kubectl create ingress web --rule='/*=web:8080'")?;
+    for (scheme, port, expected) in [
+        ("http", 2222, true),
+        ("http", 30081, true),
+        ("http", 30080, false),
+        ("http", 8080, false),
+        ("http", 9000, false),
+        ("http", 80, false),
+        ("https", 6443, false),
+        ("https", 10250, false),
+    ] {
+        let url = format!("{scheme}://10.77.0.50:{port}");
+        machine.soon_prints(&format!("{curl} {url}"), "")?;
+        ensure!(is_open(&url) == expected, "{url}");
+    }
+    machine.sh("kubectl exec web -- busybox nc -w 5 10.96.0.1 443 </dev/null")?;
+    for (uid, expected) in [(1234, true), (65534, false)] {
+        let line = format!("setpriv --reuid {uid} --regid {uid} --clear-groups {curl} localhost:5001/v2/");
+        ensure!(machine.sh(&line).is_ok() == expected, "user {uid}");
+    }
+
+    machine.sh("$M dev stop; $M dev --detach --node-name devlo --bind 0.0.0.0:6443")?;
+    ensure!(is_open("https://10.77.0.50:6443") && !is_open("https://10.77.0.50:10250"));
+    Ok(())
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
-use e2e::{Cluster, cluster::condition, host::Running, tools, wait::seconds};
+use e2e::{Cluster, cluster::condition, helm::publish, wait::seconds};
 use serde_json::{Value, json};
 
 /// A ConfigMap with the values as its data, and an optional hook that never finishes.
@@ -24,7 +24,7 @@ spec: {schedulerName: none, containers: [{name: hook, image: busybox}]}
 #[test]
 fn helm_chart_installs_upgrades_survives_failures_and_uninstalls() -> Result<()> {
     let cluster = Cluster::start_with_server_flags("hc", &["a"], &["--helm-job-image=helm:test"])?;
-    let (archive, _repository) = publish(&cluster)?;
+    let (archive, _repository) = publish(&cluster, TEMPLATE, "p")?;
     let address = &cluster.registry.host().address;
     let text = "$(HOME), `id`; --debug";
     cluster.kubectl(&["create", "namespace", "team"])?;
@@ -36,6 +36,8 @@ fn helm_chart_installs_upgrades_survives_failures_and_uninstalls() -> Result<()>
     });
     let oci = json!({"chart": format!("oci://{address}:5000/charts/demo"), "plainHTTP": true, "bootstrap": true});
     cluster.create(&[object("HelmChart", "default", "web", &web), object("HelmChart", "default", "oci", &oci)])?;
+    let url = json!({"chart": format!("http://{address}:8080/demo-1.0.0.tgz"), "authSecret": {"name": "repo"}});
+    cluster.create(&[object("HelmChart", "default", "url", &url)])?;
     let inline = object("HelmChart", "team", "inline", &json!({"chartContent": archive}));
     fs::write(cluster.path("m/manifests/inline.json"), inline.to_string())?;
     cluster.kubectl(&["-n", "team", "create", "serviceaccount", "deployer"])?;
@@ -70,7 +72,10 @@ fn helm_chart_installs_upgrades_survives_failures_and_uninstalls() -> Result<()>
 
     // The API server rejects a list in a ConfigMap.
     set_secret(json!(["invalid"]))?;
-    wait_for_failure(&cluster, "UPGRADE FAILED")?;
+    let failed = wait_for_failure(&cluster, "only in the log")?;
+    ensure!(cluster.kubectl(&["logs", "job/helm-install-web", "--all-containers"])?.contains("UPGRADE FAILED"));
+    let visible = format!("{failed} {}", cluster.kubectl(&["get", "pods,events", "-o", "json"])?);
+    ensure!(!visible.contains("UPGRADE FAILED"), "{visible}");
     ensure!(cluster.get("-n shop configmap web")?[0]["data"]["from"] == "config");
 
     // Helm is killed during a hook, which leaves the release pending.
@@ -89,7 +94,7 @@ fn helm_chart_installs_upgrades_survives_failures_and_uninstalls() -> Result<()>
     patch(json!({"set": {"hang": null}}))?;
     ensure!(wait_for_release(&cluster, "recovered")?["metadata"]["uid"] == installed["metadata"]["uid"]);
 
-    for query in ["helmchart oci", "-n team helmchart inline", "-n team helmchart limited"] {
+    for query in ["helmchart oci", "helmchart url", "-n team helmchart inline", "-n team helmchart limited"] {
         wait_for(&cluster, query, |chart| condition(chart, "Ready") == "True")?;
     }
     ensure!(cluster.get("-A clusterrolebindings,serviceaccounts,secrets -l minik8s.io/helm-chart")?.is_empty());
@@ -100,33 +105,6 @@ fn helm_chart_installs_upgrades_survives_failures_and_uninstalls() -> Result<()>
     cluster.kubectl(&["delete", "crd", "helmcharts.helm.cattle.io", "--timeout=60s"])?;
     ensure!(cluster.get("configmap oci")?.len() == 1, "deleting the CRD keeps releases");
     Ok(())
-}
-
-/// Pushes the Helm image and the chart to the registry, and serves the chart over HTTP with a password. Returns the
-/// chart in base64, and the HTTP server.
-fn publish(cluster: &Cluster) -> Result<(String, Running)> {
-    let (helm, dir, host) = (tools::find("helm")?, cluster.path("helm"), cluster.registry.host());
-    fs::create_dir_all(dir.join("demo/templates"))?;
-    fs::write(dir.join("demo/Chart.yaml"), "apiVersion: v2\nname: demo\nversion: 1.0.0\n")?;
-    fs::write(dir.join("demo/values.yaml"), "data: {from: chart}\n")?;
-    fs::write(dir.join("demo/templates/all.yaml"), TEMPLATE)?;
-    fs::write(dir.join("httpd.conf"), "/:u:p\n")?;
-    let archive = host.sh(&format!(
-        "set -e; cd {dir}; export HOME=$PWD
-        install -D $(command -v {helm}) root/bin/helm
-        for library in $(ldd root/bin/helm | grep -o '/[^ ]*'); do install -D $library root$library; done
-        tar -C root -c . | gzip -1 >image.tar.gz
-        skopeo --insecure-policy copy -q --dest-tls-verify=false tarball:image.tar.gz \
-            docker://127.0.0.1:5000/library/helm:test
-        {helm} package demo -d repo >&2
-        {helm} repo index repo
-        {helm} push --plain-http repo/demo-1.0.0.tgz oci://127.0.0.1:5000/charts >&2
-        base64 repo/demo-1.0.0.tgz",
-        dir = dir.display()
-    ))?;
-    let mut httpd = host.command("busybox");
-    httpd.args(["httpd", "-f", "-p", "8080", "-h"]).arg(dir.join("repo")).arg("-c").arg(dir.join("httpd.conf"));
-    Ok((archive, Running(httpd.spawn()?)))
 }
 
 fn object(kind: &str, namespace: &str, name: &str, spec: &Value) -> Value {

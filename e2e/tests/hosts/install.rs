@@ -52,8 +52,9 @@ fn installs_reconfigures_and_uninstalls_a_server() -> Result<()> {
         "echo '# mine' >>/etc/minik8s/config.yaml && minik8s install --tls-san k8s.test --https-listen-port 7443",
     )?;
     let config = machine.sh("cat /etc/minik8s/config.yaml")?;
-    let kept = ["# mine", "k8s.test", "my-shared-secret", "127.0.0.1:7443", "node: false"];
+    let kept = ["# mine", "k8s.test", "/run/data/tls/given-token", "127.0.0.1:7443", "node: false"];
     ensure!(kept.iter().all(|part| config.contains(part)), "{config}");
+    machine.sh("grep -qx my-shared-secret data/tls/given-token && ! grep -r my-shared-secret /etc/minik8s")?;
 
     let output = machine.sh("minik8s install --disable-agent=false --dry-run 2>&1")?;
     ensure!(output.contains("to undo this flag, set --node"), "{output}");
@@ -137,8 +138,8 @@ fn output_format_never_names_the_kubeconfig() -> Result<()> {
 fn restored_server_gets_a_node_unless_it_has_run_without_one() -> Result<()> {
     let machine = machine_with_release()?;
     machine.sh("sh dist/install.sh server --disable-agent --bind 127.0.0.1:6443 --data-dir data")?;
-    machine.sh("minik8s snapshot save saved && systemctl stop minik8s && cp -a data ran && minik8s uninstall --yes")?;
-    machine.sh("sh dist/install.sh --binary-only && minik8s snapshot restore --data-dir restored saved")?;
+    machine.sh("minik8s snapshot save saved && cp data/server-token kept-token && systemctl stop minik8s && cp -a data ran && minik8s uninstall --yes")?;
+    machine.sh("sh dist/install.sh --binary-only && minik8s snapshot restore --data-dir restored --token-file kept-token saved")?;
     for (data_dir, expected) in [("restored", "node: true"), ("ran", "node: false")] {
         let planned = machine.sh(&format!("minik8s install server --dry-run --data-dir {data_dir}"))?;
         ensure!(planned.contains(expected), "{data_dir}: {planned}");

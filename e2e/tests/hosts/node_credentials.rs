@@ -110,7 +110,24 @@ fn node_credentials_grant_access_only_to_own_objects() -> Result<()> {
     cluster.pods_ready("app=web", 2, seconds(60))?;
     cluster.wait("the logs of a pod on b", seconds(30), || {
         Ok((cluster.kubectl(&["logs", "on-b"])?.trim() == "a").then_some(()))
-    })
+    })?;
+    removal_ends_the_credentials(&cluster)
+}
+
+/// Removes the running node `b`, which has a pod.
+fn removal_ends_the_credentials(cluster: &Cluster) -> Result<()> {
+    let remove = |flags: &[&str]| -> Result<Command> {
+        let mut command = cluster.server_host.command(binary()?.to_str().context("a path in UTF-8")?);
+        command.args(["remove", "b", "--data-dir"]).arg(cluster.path("m")).args(flags);
+        Ok(command)
+    };
+    assert_refused(remove(&[])?, "`minik8s drain b`")?;
+    stdout_of(remove(&["--force"])?.output()?, "minik8s remove")?;
+    let mut as_node = kubectl_as(cluster, "b")?;
+    as_node.args(["get", "--raw", "/api"]);
+    assert_refused(as_node, "You must be logged in")?;
+    ensure!(cluster.get("nodes")?.iter().all(|node| node["metadata"]["name"] != "b"), "the Node is back");
+    assert_refused(remove(&[])?, "cannot remove b")
 }
 
 /// Lists abstract Unix sockets, which any process in the same network namespace can connect to.

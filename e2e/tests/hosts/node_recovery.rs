@@ -84,7 +84,9 @@ fn running_agent_resends_status_after_restore() -> Result<()> {
     wait_status_current(&cluster, "before the restore")?;
     cluster.kill_server()?;
     fs::rename(&data, cluster.path("lost"))?;
-    cluster.server_host.sh(&snapshot("restore")?)?;
+    cluster
+        .server_host
+        .sh(&snapshot(&format!("restore --token-file {}", cluster.path("lost/server-token").display()))?)?;
     cluster.start_server()?;
     wait_status_current(&cluster, "after the restore")
 }

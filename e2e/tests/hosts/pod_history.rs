@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use e2e::{Cluster, wait::seconds};
 use serde_json::Value;
 
-/// The user `tenant` may read all pods' usage, but only one pod's logs.
+/// The user `tenant` may read Secrets and all pods' usage, but only one pod's logs.
 const NAMESPACE: &str = r#"
 apiVersion: v1
 kind: Namespace
@@ -18,6 +18,7 @@ metadata: {name: tenant, namespace: team}
 rules:
 - {apiGroups: ["", metrics.k8s.io], resources: [pods], verbs: [list]}
 - {apiGroups: [""], resources: [pods/log], resourceNames: [early], verbs: [get]}
+- {apiGroups: [""], resources: [secrets], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

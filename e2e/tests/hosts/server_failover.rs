@@ -178,6 +178,8 @@ impl ServerGroup {
         let mut command = survivor.host.command(binary()?.to_str().context("a path in UTF-8")?);
         command.args(["remove", &removed.host.address, "--data-dir"]).arg(self.path(&survivor.name));
         stdout_of(command.output()?, "minik8s remove")?;
+        // The removed server's kubeconfig has ended with it.
+        fs::copy(self.path(&survivor.name).join("kubeconfig.yaml"), self.cluster.kubeconfig())?;
         self.wait_voters()?;
         self.add()
     }

@@ -158,10 +158,18 @@ fn join_remove_and_uninstall(cluster: &Cluster, host: Host) -> Result<()> {
     joining.assert_uninstall_refused(cluster, &["--yes"], "minik8s remove")?;
     joining.restart(cluster)?;
 
-    stdout_of(minik8s(cluster, &cluster.server_host, "remove", "m")?.arg(address).output()?, "remove")?;
+    let use_kubeconfig = || {
+        let mut kubectl = host_kubectl(&cluster.client_host, &cluster.path("mo/kubeconfig.yaml"));
+        stdout_of(kubectl.args(["--server", &join, "get", "--raw", "/api"]).output()?, "kubectl")
+    };
+    use_kubeconfig()?;
+    let output = stdout_of(minik8s(cluster, &cluster.server_host, "remove", "m")?.arg(address).output()?, "remove")?;
+    ensure!(output.contains("minik8s rotate-credentials") && output.contains("minik8s remove node/mo"), "{output}");
+    wait("the end of its kubeconfig", seconds(20), || Ok(use_kubeconfig().err().map(drop)))?;
+    cluster.get("node mo").context("the node stays, for a reset")?;
     wait("exit of the removed server", seconds(20), || Ok(joining.child.try_wait()?))?;
     let output = stdout_of(joining.uninstall(cluster, &["--yes"])?, "uninstall")?;
-    ensure!(output.contains("kubectl delete node mo"), "{output}");
+    ensure!(output.contains("minik8s remove node/mo"), "{output}");
     let after = host_state(cluster, &joining.host, "mo")?;
     ensure!(before == after, "before:\n{before}\nafter:\n{after}");
     Ok(())
@@ -190,10 +198,10 @@ fn run_and_uninstall(cluster: &Cluster, host: Host) -> Result<()> {
     host.curl(&format!("http://{ip}/")).context("the pod outlives the server")?;
     first.restart(cluster)?;
     first.stop(cluster)?;
-    let (logged, token) = (first.read_log(cluster)?, fs::read_to_string(cluster.path("mn/token"))?);
+    let logged = first.read_log(cluster)?;
     let join_hint = "to get a join command, run:  minik8s token create --print-join-command --data-dir ";
     ensure!(
-        logged.contains(join_hint) && !logged.contains(token.trim()),
+        logged.contains(join_hint) && !logged.contains("m8s1."),
         "the log must show the command, not the token: {logged}"
     );
     // The message that shims run from an in-memory copy of the binary belongs to the debug level.
@@ -233,7 +241,8 @@ fn worker_can_become_a_server() -> Result<()> {
     // Uninstalling leaves the Node object but deletes the secret that proves ownership of its name. So the new server
     // must wait for the Node's lease to expire before it takes over the name.
     worker.stop(&cluster)?;
-    stdout_of(worker.uninstall(&cluster, &["--yes"])?, "uninstall")?;
+    let output = stdout_of(worker.uninstall(&cluster, &["--yes"])?, "uninstall")?;
+    ensure!(output.contains("the node's credentials are revoked"), "{output}");
     let server = Machine::start(&cluster, host, "server", "w", &joining)?;
     let logged = server.read_log(&cluster)?;
     ensure!(logged.matches("not renewed its lease").count() == 1, "{logged}");
@@ -246,9 +255,13 @@ fn restored_server_reregisters_its_node() -> Result<()> {
     let host = cluster.network.host("restored", "rs", "10.77.0.50")?;
     let mut machine = Machine::start(&cluster, host.clone(), "server", "rs", &["--node"])?;
     let file = cluster.path("rs.tar");
+    let token = fs::read_to_string(cluster.path("rs/server-token"))?;
     let snapshot = |verb: &str| {
         let mut run = host.command(binary()?.to_str().context("a path in UTF-8")?);
-        run.args(["snapshot", verb, "--data-dir"]).arg(cluster.path("rs")).arg(&file);
+        run.args(["snapshot", verb, "--data-dir"])
+            .arg(cluster.path("rs"))
+            .arg(&file)
+            .env("MINIK8S_TOKEN", token.trim());
         stdout_of(run.output()?, verb)
     };
     snapshot("save")?;

@@ -61,15 +61,15 @@ fn restored_snapshot_is_the_same_cluster() -> Result<()> {
     let encrypted = cluster.path("sealed").display().to_string();
     succeeded(snapshot(&cluster, &["save", "--data-dir", &data, "--passphrase-file", &passphrase_file, &encrypted])?)?;
     // A plain tar archive would show this NUL-padded file name in a header.
-    ensure!(
-        !fs::read(&encrypted)?.windows(14).any(|part| part == b"tls/ca.key\0\0\0\0"),
-        "an encrypted archive shows its files"
-    );
+    for file in [&name, &encrypted] {
+        ensure!(!fs::read(file)?.windows(14).any(|part| part == b"tls/ca.key\0\0\0\0"), "{file} shows its files");
+    }
     assert_refused(snapshot(&cluster, &["restore", "--data-dir", &data, &name])?, &["m/store", "--in-place"])?;
     // Pipe a snapshot straight into a restore, as between two machines.
     let (run, copy) = (format!("{} snapshot", binary()?.display()), cluster.path("copy").display().to_string());
-    let stdout =
-        cluster.server_host.sh(&format!("{run} save --data-dir {data} - | {run} restore --data-dir {copy} -"))?;
+    let stdout = cluster.server_host.sh(&format!(
+        "{run} save --data-dir {data} - | {run} restore --data-dir {copy} --token-file {data}/server-token -"
+    ))?;
     ensure!(stdout.starts_with("restored"), "{stdout}");
     cluster.kubectl(&["create", "configmap", "after"])?;
 
@@ -80,10 +80,12 @@ fn restored_snapshot_is_the_same_cluster() -> Result<()> {
     truncated.truncate(truncated.len() / 2);
     fs::write(cluster.path("half"), truncated)?;
     let truncated = cluster.path("half").display().to_string();
+    let token_file = cluster.path("lost/server-token").display().to_string();
     assert_refused(
-        snapshot(&cluster, &["restore", "--data-dir", &data, &truncated])?,
-        &[&truncated, "a truncated one"],
+        snapshot(&cluster, &["restore", "--data-dir", &data, "--token-file", &token_file, &truncated])?,
+        &[&truncated, "truncated"],
     )?;
+    assert_refused(snapshot(&cluster, &["restore", "--data-dir", &data, &name])?, &["is encrypted", "server-token"])?;
     assert_refused(snapshot(&cluster, &["save", "--data-dir", &data, "x"])?, &["no server found", &data])?;
     assert_refused(
         snapshot(&cluster, &["restore", "--data-dir", &data, &encrypted])?,
@@ -138,7 +140,12 @@ fn restore_in_place_keeps_the_node_and_its_volumes() -> Result<()> {
     assert_refused(node.minik8s(&["snapshot", "restore", "--in-place", &own_snapshot])?, &["is running"])?;
     node.stop_server()?;
     let before = fs::read_dir(&node.data_dir)?.count();
-    assert_refused(node.minik8s(&["snapshot", "restore", "--in-place", &foreign])?, &["another cluster"])?;
+    assert_refused(node.minik8s(&["snapshot", "restore", "--in-place", &foreign])?, &["on this machine opens it"])?;
+    let foreign_token = format!("--token-file={other_server}/server-token");
+    assert_refused(
+        node.minik8s(&["snapshot", "restore", "--in-place", &foreign_token, &foreign])?,
+        &["another cluster"],
+    )?;
     assert_refused(node.minik8s(&["snapshot", "restore", "--in-place", &damaged])?, &[&damaged])?;
     ensure!(fs::read_dir(&node.data_dir)?.count() == before, "a refused restore has left files");
     let output = succeeded(node.minik8s(&["snapshot", "restore", "--in-place", &own_snapshot])?)?;
@@ -151,6 +158,22 @@ fn restore_in_place_keeps_the_node_and_its_volumes() -> Result<()> {
     let read = || node.kubectl(&["exec", "writer", "--", "cat", "/data/file"]).map(Some);
     ensure!(wait("file in the volume", seconds(60), read)? == "kept\n");
     Ok(())
+}
+
+#[test]
+fn replaced_token_opens_no_snapshot_and_a_new_one_follows() -> Result<()> {
+    let cluster = Cluster::start("reseal", &[])?;
+    let run = |script: &str| e2e::compat::shell::run(&cluster, script);
+    run("cp m/server-token old-token; mkdir -p m/snapshots empty; $MINIK8S snapshot save m/snapshots/mine.snapshot")?;
+    let output = run("$MINIK8S certificate rotate-ca 2>&1")?;
+    ensure!(output.contains("server-token"), "{output}");
+    let list = "ln -sfT ../m/snapshots empty/snapshots; $MINIK8S snapshot ls --data-dir empty --token-file";
+    cluster.wait("snapshots that only the new token opens", seconds(120), || {
+        let (with_old, with_new) = (run(&format!("{list} old-token"))?, run(&format!("{list} m/server-token"))?);
+        ensure!(with_old.lines().all(|line| line.ends_with("\tencrypted")), "{with_old}");
+        ensure!(with_new.lines().all(|line| line.contains("\trevision")), "{with_new}");
+        Ok(with_new.contains("-credentials.snapshot").then_some(()))
+    })
 }
 
 /// Scheduled snapshots are pruned to `--snapshot-keep`.

@@ -1,5 +1,6 @@
-//! `minik8s certificate`.
+//! `minik8s certificate` and `minik8s rotate-credentials`.
 
+mod leak;
 mod revocation;
 mod rotation;
 

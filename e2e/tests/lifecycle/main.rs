@@ -9,6 +9,7 @@ mod datastore;
 mod disks;
 mod drain;
 mod edge;
+mod leaks;
 mod operator;
 mod postgres;
 mod repository;

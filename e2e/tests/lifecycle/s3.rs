@@ -3,9 +3,9 @@
 pub mod garage;
 pub mod proxy;
 
-use std::{fs, path::PathBuf, process::Stdio};
+use std::{collections::BTreeSet, fs, path::PathBuf, process::Stdio};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use e2e::{
     host::{Host, Running},
     tools,
@@ -72,9 +72,30 @@ impl S3 {
 
     /// Sends a signed request without a body. `path` may have curl's ranges, such as `[1-9]`.
     pub fn request(&self, method: &str, path: &str) -> Result<String> {
+        self.curl(&format!("-d '' -X {method}"), path)
+    }
+
+    /// Lists the bucket, which must fit on one page.
+    pub fn keys(&self) -> Result<BTreeSet<String>> {
+        let list = self.request("GET", "backups")?;
+        ensure!(list.contains("<IsTruncated>false"), "{list}");
+        Ok(list.split("<Key>").skip(1).filter_map(|rest| rest.split('<').next()).map(str::to_owned).collect())
+    }
+
+    pub fn get(&self, key: &str) -> Result<Vec<u8>> {
+        let file = tempfile::NamedTempFile::new()?;
+        self.curl(&format!("-d '' -X GET -o {}", file.path().display()), &format!("backups/{key}"))?;
+        Ok(fs::read(file.path())?)
+    }
+
+    pub fn put(&self, key: &str, text: &str) -> Result<()> {
+        self.curl(&format!("-H 'content-type: text/plain' -d '{text}' -X PUT"), &format!("backups/{key}")).map(drop)
+    }
+
+    fn curl(&self, flags: &str, path: &str) -> Result<String> {
         self.host.sh(&format!(
             "curl -sSf -m 30 --noproxy '*' --cacert {} --aws-sigv4 aws:amz:us-east-1:s3 -u {ACCESS_KEY}:{SECRET_KEY} \
-             -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' -d '' -X {method} '{}/{path}'",
+             -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' {flags} '{}/{path}'",
             self.certificate().display(),
             self.endpoint
         ))

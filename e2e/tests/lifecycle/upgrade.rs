@@ -11,7 +11,7 @@ pub fn previous_binary() -> Result<PathBuf> {
 }
 
 /// Runs a shell command on the first server's host, in the cluster's directory. `$M` is the cluster's binary.
-fn run(cluster: &Cluster, line: &str) -> Result<String> {
+pub fn run(cluster: &Cluster, line: &str) -> Result<String> {
     let (dir, binary) = (cluster.dir.path().display(), cluster.binary.display());
     cluster.server_host.sh(&format!("set -e; cd {dir}; M='timeout 120 {binary}'; {line}"))
 }
@@ -48,6 +48,8 @@ fn three_servers_upgrade_and_roll_back_while_pods_run() -> Result<()> {
     };
     let container_before = container(&cluster)?;
 
+    run(&cluster, "mkdir -p m/snapshots; $M snapshot save --data-dir m m/snapshots/mine.snapshot")?;
+
     cluster.binary = binary()?;
     if cluster.binary == previous {
         run(&cluster, "rm */store/version.json")?;
@@ -69,12 +71,20 @@ fn three_servers_upgrade_and_roll_back_while_pods_run() -> Result<()> {
         Ok(Some(()))
     })?;
     cluster.kubectl(&["create", "secret", "generic", "after"])?;
+    cluster.wait("encryption of the earlier snapshot", seconds(60), || {
+        Ok(run(&cluster, "grep -rla 'PRIVATE KEY' */snapshots || true")?.is_empty().then_some(()))
+    })?;
 
     others.iter_mut().for_each(Server::kill);
     cluster.stop_server()?;
     cluster.stop_agent(0)?;
     cluster.binary = previous;
-    run(&cluster, "$M snapshot restore --in-place --data-dir m m/snapshots/pre-upgrade/*.snapshot")?;
+    let listed = run(&cluster, "$M snapshot ls --data-dir m --passphrase-file m/server-token")?;
+    ensure!(listed.contains("mine.snapshot\trevision"), "{listed}");
+    run(
+        &cluster,
+        "$M snapshot restore --in-place --data-dir m --passphrase-file m/server-token m/snapshots/pre-upgrade/*.snapshot",
+    )?;
     cluster.start_server()?;
     let set_store_aside = if run(&cluster, "$M server reset --help").is_ok() {
         format!("$M server reset --data-dir $PWD --join https://{}:6443", cluster.server_host.address)
@@ -128,17 +138,21 @@ fn snapshot_is_encrypted_and_its_failure_stops_the_start() -> Result<()> {
     cluster.server_flags = vec!["--snapshot-interval=0", passphrase.leak()];
     cluster.start_server()?;
     let listed = run(&cluster, "$M snapshot ls --data-dir m")?;
-    ensure!(listed.contains("-v2.snapshot\tencrypted"), "{listed}");
+    ensure!(listed.contains("-v2.snapshot\trevision"), "{listed}");
+    run(&cluster, "$M snapshot save --data-dir m m/snapshots/mine.snapshot; mkdir other; cp -r m/snapshots other")?;
+    for (flag, expected) in
+        [("--token-file m/server-token", "\tencrypted"), ("--passphrase-file passphrase", "\trevision")]
+    {
+        let listed = run(&cluster, &format!("$M snapshot ls --data-dir other {flag}"))?;
+        ensure!(listed.matches(expected).count() == 2, "{flag}: {listed}");
+    }
     Ok(())
 }
 
 #[test]
 fn newer_formats_are_refused_and_nothing_changes() -> Result<()> {
     let mut cluster = Cluster::start("upgrade-newer", &[])?;
-    run(
-        &cluster,
-        "$M snapshot save --data-dir m current; echo 999 >format; tar -cf future format; tar -Af future current",
-    )?;
+    run(&cluster, "$M snapshot save --data-dir m current; echo 999 >format; tar -cf future format")?;
     cluster.stop_server()?;
     set_record(&cluster, 999, "9.0.0")?;
     let files = "find m -printf '%p %s %T@\\n' | sort";
@@ -152,6 +166,13 @@ fn newer_formats_are_refused_and_nothing_changes() -> Result<()> {
     cluster.start_server()
 }
 
+/// Lists the pre-upgrade snapshot as an earlier release reads it: the whole server token is its passphrase.
+const LIST_SNAPSHOT: &str = r"file=$(ls m/snapshots/pre-upgrade/*.snapshot)
+    hex() { od -An -tx1 -v -j$1 -N$2 $file | tr -d ' \n'; }
+    key=$(openssl kdf -keylen 32 -kdfopt digest:SHA256 -kdfopt iter:600000 -kdfopt hexsalt:$(hex 12 16) \
+        -kdfopt pass:$(cat m/server-token) PBKDF2 | tr -d ':\n')
+    tail -c +41 $file | openssl enc -d -aes-256-ctr -K $key -iv $(hex 28 12)00000002 | tar -tf -";
+
 /// A release rejects a snapshot with a file that it does not know.
 #[test]
 fn snapshot_of_a_recorded_release_has_only_that_releases_files() -> Result<()> {
@@ -164,7 +185,7 @@ fn snapshot_of_a_recorded_release_has_only_that_releases_files() -> Result<()> {
         // The binary under test may be the recorded one, which would take no snapshot.
         run(&cluster, r#"find m/store -name version.json -exec sed -i 's/"binaryBytes":/&1/' {} +"#)?;
         cluster.start_server()?;
-        let taken = run(&cluster, "tar -tf m/snapshots/pre-upgrade/*.snapshot")?;
+        let taken = run(&cluster, LIST_SNAPSHOT)?;
         ensure!(taken == run(&cluster, &format!("tar -tzf {}", snapshot.display()))?, "{}: {taken}", release.display());
     }
     Ok(())

@@ -10,10 +10,12 @@ pub mod backup_coverage;
 pub mod backup_status;
 mod certificates;
 pub mod cluster_settings;
+mod credentials;
 mod encryption;
 mod expiry;
 pub mod history;
 pub mod ingress_secrets;
+mod machines;
 mod nodes;
 pub mod observations;
 pub mod paths;
@@ -27,16 +29,19 @@ pub mod trash;
 pub mod upgrade;
 
 pub use certificates::{
-    Authority, CaStatus, Certificate, Pending, RevokeRequest, RevokeResponse, RotateRequest, RotateResponse, Step,
+    Authority, CaStatus, Certificate, Pending, RevokeRequest, RevokeResponse, RotateRequest, RotateResponse,
+    SERVER_USERS, Step,
 };
+pub use credentials::{CredentialStatus, CredentialStep};
 pub use encryption::{EncryptionKey, EncryptionPhase, EncryptionStatus};
 pub use expiry::{CertificateExpiry, CertificateRole, LastBackup, ScheduleStatus, is_in_future};
+pub use machines::{LeaveRequest, Machine, MachineRevocation};
 pub use nodes::{NodeJoinRequest, NodeJoinResponse, NodeNetwork, Trust, TrustUpdate};
 pub use servers::{JoinSettings, MemberResponse, NetworkFlags, ServerJoinRequest, ServerJoinResponse};
 pub use settings::{AuditSettings, Settings};
 pub use signing::{SigningKey, SigningStatus};
 pub use status::{ClusterStatus, Datastore, Member, QuotaStatus, StalledComponent, Vip};
-pub use tokens::{CreateTokenRequest, CreatedToken, RemovedToken, RotatedToken, TokenInfo, TokenList};
+pub use tokens::{CreateTokenRequest, CreatedToken, RemovedToken, RotatedToken, TokenInfo, TokenList, TokenRole};
 
 #[cfg(test)]
 mod tests;

@@ -11,6 +11,11 @@
 //! | `apiserver`: `storage::quota::baseline` | grows the store without updating the baselines |
 //! | `apiserver`: `cluster::snapshot::archive` | rejects an archive with an entry for its format |
 //! | `apiserver`: `cluster::status::backups` | records only the schedule of its backups |
+//! | `apiserver`: `cluster::encryption_key`, `members::join` | has only one key encryption key |
+//! | `apiserver`: `trust::machines::select` | records no holder of a server's certificates |
+//! | `operations`: `removal`, `uninstall::leave` | has no routes that end a machine's credentials |
+//! | `apiserver`: `join_tokens::secrets`, `pki::token_files`, `members::join` | knows only permanent token files |
+//! | `operations`: `token::create` | ignores the role of a token |
 //! | `apiserver`: `history::record` | accepts pages of at most 1 MiB |
 //! | `apiserver`: `trash`, `replicated_log`; `operations`: `drain`, `undelete` | has no trash |
 //! | `controllers`, `shared`, `netdata`: each NetworkPolicy's copies of its peer sets | reads no shared peer sets |
@@ -26,9 +31,12 @@
 //! | the node: `volumes::pending_restore` | refuses the node's patch of a volume |
 //! | the volume protocol's `MIN_VERSION` and `version`; `operations`: `node_client` | speaks and checks version 5 |
 //! | `operations`: `settings::settle` | keeps no settings for its cluster |
+//! | `apiserver`: `SealFormat`; `operations`: `snapshot::secret` | reads no key slots, and tries no token |
+//! | `operations`: `snapshot::download`; `minik8s`: `snapshot_secrets` | sends no key with a snapshot |
 //! | `operations`: `backup::server_dirs` | does not send a server's manifests |
 //! | `backup`: `placeholderCtime`, the pack size, the salt of nodes | writes to and prunes the same repository |
 //! | `doctor`: `restriction_applies`, `host_port_refused` | enforces less, and reports no ports of programs |
+//! | `e2e`: `leaks::release_0_3_0` | leaks secrets, which shows that the search finds them |
 
 /// For messages.
 pub const VERSION: &str = "0.3.0";

@@ -146,3 +146,9 @@ pub const APF_AUTO_UPDATE_ANNOTATION: &str = "apf.kubernetes.io/autoupdate-spec"
 /// On the `kube-system` Namespace, which nodes watch anyway. Users may be able to edit it, so it only tells nodes when
 /// to ask a server for the trust state.
 pub const TRUST_VERSION_ANNOTATION: &str = "minik8s.io/trust-version";
+/// On `kube-system`: the ID of the key that signs ServiceAccount tokens, once the first one has been replaced. On a
+/// Node: the key for which it has replaced its pods' tokens.
+pub const SIGNING_KEY_ANNOTATION: &str = "minik8s.io/signing-key";
+/// On `kube-system`: the number of the latest rotation of all credentials that has replaced the CA. A node replaces its
+/// WireGuard key when it changes.
+pub const CREDENTIAL_ROTATION_ANNOTATION: &str = "minik8s.io/credential-rotation";

@@ -5,6 +5,7 @@
 //!
 //! - `writer`: entries to blobs, by `chunker` and `tree`; `packer`: blobs to a `pack` and the `index`
 //! - `reader`: the reverse, through `blobs`; `verify`, `retention`, `prune`: maintenance
+//! - `key_snapshot`: a cluster's keys and revocations, beside its backups
 //! - `session`: the files of a repository, over a `storage` and under a `lock`
 
 mod backup;
@@ -14,6 +15,7 @@ mod entry;
 mod error;
 mod index;
 mod key;
+mod key_snapshot;
 mod limits;
 mod lock;
 mod order;
@@ -40,6 +42,7 @@ mod writer;
 pub use backup::{Backup, Listing, NewBackup, Retention, StoreVersion};
 pub use entry::{Entry, Kind};
 pub use error::{Error, Result};
+pub use key_snapshot::KeyVersion;
 pub use parents::{FileVersion, SavedFile};
 pub use reader::{Content, Reader, Visitor};
 pub use repository::Repository;

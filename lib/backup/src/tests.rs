@@ -167,6 +167,22 @@ fn entries_are_read_back_unchanged() {
 }
 
 #[test]
+fn only_the_newest_keys_stay_and_are_no_backup() {
+    let (repository, _, _dir) = create();
+    let backup = back_up(&repository, b"content").unwrap();
+    for (cluster, trust, content) in [("", 1, "old"), ("other", 1, "other"), ("", 3, "new"), ("", 2, "late")] {
+        repository.save_keys(cluster, KeyVersion { generation: 0, trust }, content.as_bytes()).unwrap();
+    }
+    repository.retain(&backup, Retention::last(1)).unwrap();
+    assert!(repository.prune_now().unwrap());
+    assert_eq!(repository.read_keys("").unwrap(), [b"new"]);
+    assert_eq!(repository.read_keys("other").unwrap(), [b"other"]);
+    let listing = repository.list().unwrap();
+    assert_eq!((listing.backups, listing.damaged), (vec![backup], Vec::new()));
+    check(&repository);
+}
+
+#[test]
 fn bad_entry_leaves_no_backup() {
     let (repository, _, _dir) = create();
     for (path, size) in [("short", 1), ("earlier", 0), ("file", 0), ("file/child", 0), ("x/../y", 0), ("/x", 0)] {

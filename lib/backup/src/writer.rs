@@ -236,6 +236,13 @@ impl Writer {
         Ok(Backup { id: id.to_hex().as_str().to_owned(), ..backup })
     }
 
+    /// Saves the entries under a snapshot file that is not that of a backup.
+    pub(crate) fn commit_as(mut self, mut snapshot: SnapshotFile) -> Result<()> {
+        snapshot.tree = self.finish()?.into();
+        let file = serde_json::to_vec(&snapshot).map_err(|_| self.session.fail(Error::Aborted))?;
+        self.session.publish(&self.master_key, file).map(drop).map_err(|error| self.session.fail(error))
+    }
+
     fn add_within(
         &mut self,
         limits: Limits,

@@ -1,8 +1,7 @@
 //! A file in which a node saves cluster state so that it can start while no server is reachable: a line with a
 //! checksum, then JSON.
 //!
-//! The file has mode 0600, since it may hold TLS keys, and is replaced atomically. It is only a cache, so no failure is
-//! fatal: each is logged.
+//! The file has mode 0600, and is replaced atomically. It is only a cache, so no failure is fatal: each is logged.
 
 use std::{
     fs::{self, File},
@@ -15,7 +14,7 @@ use std::{
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use sha2::{Digest, Sha256};
-use utils::{AtomicFile, spawn_blocking};
+use utils::{AtomicFile, KeyFile, spawn_blocking};
 
 const FORMAT: &str = "minik8s-state-v1";
 /// Enough for 50,000 Services with ten endpoints each.
@@ -33,6 +32,8 @@ pub struct StateFile(Arc<Mutex<Inner>>);
 
 struct Inner {
     path: PathBuf,
+    /// Set if `path` is a link into the key directory.
+    key_file: Option<KeyFile>,
     max_bytes: usize,
     /// The first line of the file, if it is known to be valid.
     header: Option<String>,
@@ -42,7 +43,15 @@ struct Inner {
 
 impl StateFile {
     pub fn new(path: PathBuf) -> StateFile {
-        StateFile(Arc::new(Mutex::new(Inner { path, max_bytes: MAX_BYTES, header: None, is_failing: false })))
+        let inner = Inner { path, key_file: None, max_bytes: MAX_BYTES, header: None, is_failing: false };
+        StateFile(Arc::new(Mutex::new(inner)))
+    }
+
+    /// For a state that holds keys or passwords.
+    pub fn in_key_dir(key_file: KeyFile) -> StateFile {
+        let file = StateFile::new(key_file.path());
+        file.0.lock().key_file = Some(key_file);
+        file
     }
 
     /// Returns `None` if the file is missing or damaged.
@@ -102,13 +111,17 @@ impl Inner {
 
     fn write(&mut self, json: &[u8]) -> io::Result<()> {
         let header = header(json);
-        if self.header.as_ref() == Some(&header) {
+        if self.header.as_ref() == Some(&header) && self.key_file.as_ref().is_none_or(KeyFile::is_linked) {
             return Ok(());
         }
-        AtomicFile::new(&self.path).write_with(|file| {
+        let fill = |file: &mut File| {
             file.write_all(header.as_bytes())?;
             file.write_all(json)
-        })?;
+        };
+        match &self.key_file {
+            Some(key_file) => key_file.write_with(fill)?,
+            None => AtomicFile::new(&self.path).write_with(fill)?,
+        }
         self.header = Some(header);
         Ok(())
     }
@@ -116,6 +129,9 @@ impl Inner {
     /// Removes a file that can no longer be kept current.
     fn discard(&mut self) -> io::Result<()> {
         self.header = None;
+        if let Some(key_file) = &self.key_file {
+            return key_file.remove();
+        }
         match fs::remove_file(&self.path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -163,6 +179,18 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().ino(), first.ino());
         assert_eq!(file.save("x".repeat(10 * BYTES_PER_SECOND)).await, Duration::from_secs(10));
         assert_ne!(fs::metadata(&path).unwrap().ino(), first.ino());
+    }
+
+    #[tokio::test]
+    async fn unchanged_state_with_keys_still_moves_into_the_key_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let key_file = KeyFile::of_node(dir.path(), "state");
+        StateFile::new(key_file.path()).save(1).await;
+        let file = StateFile::in_key_dir(key_file.clone());
+        assert_eq!(file.load::<u32>().await, Some(1));
+        file.save(1).await;
+        assert!(key_file.is_linked());
+        assert_eq!(file.load::<u32>().await, Some(1));
     }
 
     #[tokio::test]

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 pub use self::address_selector::AddressSelector;
-use crate::avoided_nodes::AvoidedNodes;
+use crate::{avoided_nodes::AvoidedNodes, local_only::LocalOnly};
 
 /// The first argument of the process. The second is its [`Config`] as JSON.
 pub const SUBCOMMAND: &str = "ingress-proxy";
@@ -22,6 +22,8 @@ pub const COMPONENT: &str = "loop/ingress";
 pub const STALL_TIMEOUT: Duration = CONTROLLER_STALL_TIMEOUT;
 /// In the data directory. The guard of an upgrade's trial locks it, and an agent starts once the guard has exited.
 pub const TRIAL_LOCK_FILE: &str = "updater/trial.lock";
+/// In the data directory: the link to the last known routes, with their TLS keys and passwords.
+pub const STATE_FILE: &str = "agent/last-known-ingress";
 
 /// Runs in the agent until dropped: starts the process once the node needs it, and again if it exits.
 pub type Supervise = fn(Arc<Supervision>, Arc<Heartbeat>) -> BoxFuture<'static, ()>;
@@ -49,7 +51,7 @@ pub struct Config {
     pub cluster_domain: String,
     pub data_dir: PathBuf,
     pub run_dir: PathBuf,
-    /// The directory in which the last known routes and the listening addresses are saved for the next start.
+    /// The directory in which the listening addresses are saved for the next start.
     pub state_dir: PathBuf,
     /// The cgroup that the process joins, to leave that of the agent's service.
     pub cgroup: String,
@@ -60,4 +62,7 @@ pub struct Config {
     /// The host's ports that lead to 80 and 443 of a development cluster.
     #[serde(default)]
     pub relay_ports: Option<[u16; 2]>,
+    /// Set if other machines are not served.
+    #[serde(default)]
+    pub local_only: Option<LocalOnly>,
 }

@@ -7,6 +7,7 @@
 //! - [`pod_network`], [`node_addresses`], [`host_ports`], [`avoided_nodes`], [`link_monitor`]: what both the network
 //!   data plane and the ingress proxy know of nodes
 //! - [`ingress_proxy`]: the settings of the proxy process, and the client of its control socket
+//! - [`local_only`]: the clients of root's development cluster
 //! - [`last_known`], [`annotations`]: a node's saved state for starting without an API server
 //! - [`reference_grant`]: which Services the ingress may reach for another namespace
 //! - [`image`]: image names, and the entries of a Docker config file that match one
@@ -30,6 +31,7 @@ pub mod ingress_proxy;
 pub mod last_known;
 pub mod link_monitor;
 pub mod load_balancer;
+pub mod local_only;
 pub mod network_policy;
 pub mod node_addresses;
 pub mod pod_network;

@@ -25,6 +25,14 @@ pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::ne
     }
 });
 
+/// Verifies the signature of a JWT, which is the two integers in a row. `public_key` is a SEC 1 point.
+pub fn verify_es512(public_key: &[u8], message: &[u8], signature: &[u8]) -> bool {
+    let (Ok(key), Ok(signature)) = (VerifyingKey::from_sec1_bytes(public_key), Signature::from_slice(signature)) else {
+        return false;
+    };
+    key.verify_prehash(&Sha512::digest(message), &signature).is_ok()
+}
+
 #[derive(Debug)]
 enum P521 {
     Sha256,

@@ -4,8 +4,9 @@
 //! rustls' default verifier is not enough. Users expect what Go accepts, such as a self-signed CA certificate as the
 //! server's own or a P-521 key, and a BackendTLSPolicy names other identities than the server name.
 //!
-//! [`clients`] is for the other direction: the revocation of client certificates.
+//! [`ClientVerifier`] is for the other direction, and [`clients`] for the revocation of client certificates.
 
+mod client_verifier;
 pub mod clients;
 mod ecdsa_p521;
 
@@ -26,6 +27,8 @@ use rustls::{
     server::ParsedCertificate,
 };
 use x509_parser::{extensions::GeneralName, parse_x509_certificate};
+
+pub use self::{client_verifier::ClientVerifier, ecdsa_p521::verify_es512};
 
 /// The certificates that a client trusts.
 #[derive(Debug)]

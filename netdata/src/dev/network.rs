@@ -18,7 +18,10 @@ use super::{
     host_sockets::{HostSockets, Kind},
     netns::Netns,
 };
-use crate::{host::local_client, nft::frontend::Protocol};
+use crate::{
+    host::{listeners, local_client},
+    nft::frontend::Protocol,
+};
 
 #[derive(Clone)]
 pub enum Network {
@@ -42,7 +45,7 @@ impl Network {
 
     /// Takes a socket from [`Network::listen`].
     pub fn listener(&self, socket: net::TcpListener) -> io::Result<Listener> {
-        Ok(Listener { socket: TcpListener::from_std(socket)?, network: self.clone() })
+        Ok(Listener { socket: TcpListener::from_std(socket)?, network: self.clone(), owner: None })
     }
 
     /// Whether this process lacks the privilege to bind `port`.
@@ -58,6 +61,17 @@ impl Network {
         let listener = self.listen((Ipv4Addr::LOCALHOST, 0).into())?;
         let client = self.connect_tcp(listener.local_addr()?).await?;
         Ok(host.admits(host.client_uid(Protocol::Tcp, client.local_addr()?, listener.local_addr()?)))
+    }
+
+    /// Whether the kernel reports who has opened a connection. For an isolated cluster, that needs `tcp_diag`.
+    pub async fn reports_users(&self) -> io::Result<bool> {
+        let listener = TcpListener::from_std(self.listen((Ipv4Addr::LOCALHOST, 0).into())?)?;
+        let _client = self.connect_tcp(listener.local_addr()?).await?;
+        let (stream, peer) = listener.accept().await?;
+        Ok(match self {
+            Network::Host(host) => host.client_uid(Protocol::Tcp, peer, stream.local_addr()?).is_some(),
+            Network::Current | Network::Worker(_) => matches!(find_user(&stream, peer).await, Client::User(_)),
+        })
     }
 
     pub(super) fn bind_udp(&self, address: SocketAddr) -> io::Result<net::UdpSocket> {
@@ -112,9 +126,15 @@ fn bind(socket: &Socket, address: SocketAddr) -> io::Result<()> {
 pub struct Listener {
     socket: TcpListener,
     network: Network,
+    owner: Option<u32>,
 }
 
 impl Listener {
+    /// Admits only root and this user.
+    pub fn only_for(self, owner: u32) -> Listener {
+        Listener { owner: Some(owner), ..self }
+    }
+
     pub async fn accept(&self) -> (TcpStream, Client) {
         loop {
             let (stream, peer) = connection_limits::accept(&self.socket).await;
@@ -122,10 +142,16 @@ impl Listener {
                 Network::Host(host) => {
                     stream.local_addr().ok().and_then(|local| admit(host, Protocol::Tcp, peer, local))
                 }
+                Network::Current if self.owner.is_some() => Some(find_user(&stream, peer).await),
                 Network::Current | Network::Worker(_) => Some(local_client::identify(&stream, peer)),
             };
-            if let Some(client) = client {
-                return (stream, client);
+            match (client, self.owner) {
+                (Some(client), None) => return (stream, client),
+                (Some(Client::User(uid)), Some(owner)) if uid == 0 || uid == owner => {
+                    return (stream, Client::User(uid));
+                }
+                (Some(Client::User(uid)), Some(_)) => report_refusal(uid, stream.local_addr().unwrap_or(peer)),
+                _ => {}
             }
         }
     }
@@ -133,21 +159,36 @@ impl Listener {
 
 impl From<TcpListener> for Listener {
     fn from(socket: TcpListener) -> Listener {
-        Listener { socket, network: Network::Current }
+        Listener { socket, network: Network::Current, owner: None }
+    }
+}
+
+/// Like [`local_client::identify`], but also without `tcp_diag`, at the cost of reading the list of all connections.
+async fn find_user(stream: &TcpStream, peer: SocketAddr) -> Client {
+    match (local_client::identify(stream, peer), stream.local_addr()) {
+        (client @ Client::User(_), _) | (client, Err(_)) => client,
+        (client, Ok(local)) => {
+            let uid = spawn_blocking(move || listeners::connection_owner(peer, local)).await;
+            uid.ok().flatten().map_or(client, Client::User)
+        }
     }
 }
 
 fn admit(host: &HostSockets, protocol: Protocol, peer: SocketAddr, local: SocketAddr) -> Option<Client> {
-    /// Another user must not be able to fill the log.
-    static WARNED: Once = Once::new();
     let uid = host.client_uid(protocol, peer, local);
     if host.admits(uid) {
         return Some(uid.map_or_else(|| peer.ip().into(), Client::User));
     }
     if let Some(uid) = uid {
-        WARNED.call_once(|| tracing::warn!(uid, "refused another user at {local}; further refusals are not logged"));
+        report_refusal(uid, local);
     }
     None
+}
+
+fn report_refusal(uid: u32, local: SocketAddr) {
+    /// Another user must not be able to fill the log.
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| tracing::warn!(uid, "refused another user at {local}; further refusals are not logged"));
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Finds listening sockets in `/proc/net` (proc(5)), without connecting to them.
+//! Finds listening sockets, and the users of connections, in `/proc/net` (proc(5)), without connecting to them.
 
 use std::{
     collections::BTreeSet,
@@ -38,6 +38,19 @@ pub fn listening_sockets(netns: &Path) -> Option<Vec<ListeningSocket>> {
     (sockets.len() <= MAX_REPORTED_SOCKETS).then_some(sockets)
 }
 
+/// Returns the user whose open TCP socket in the current namespace connects `source` to `destination`. Blocks.
+pub(crate) fn connection_owner(source: SocketAddr, destination: SocketAddr) -> Option<u32> {
+    let open = |table: &str| File::open(format!("/proc/thread-self/net/{table}")).ok();
+    let files = ["tcp", "tcp6"].into_iter().filter_map(open);
+    files.flat_map(|file| BufReader::new(file).lines().map_while(Result::ok)).find_map(|line| {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let [_, local, remote, _, _, _, _, uid, _, inode, ..] = words[..] else { return None };
+        // A closed socket has no inode, and may report UID 0.
+        let is_match = inode != "0" && socket_address(local)? == source && socket_address(remote)? == destination;
+        uid.parse().ok().filter(|_| is_match)
+    })
+}
+
 fn read_listeners(netns: Option<&Path>, protocol: Protocol) -> Option<BTreeSet<SocketAddr>> {
     let tables = match protocol {
         Protocol::Tcp => ["tcp", "tcp6"],
@@ -69,8 +82,13 @@ fn read_listeners(netns: Option<&Path>, protocol: Protocol) -> Option<BTreeSet<S
 
 fn parse_listener(line: &str) -> Option<SocketAddr> {
     let mut words = line.split_whitespace().skip(1);
-    let (ip, port) = words.next()?.split_once(':')?;
+    let local = words.next()?;
     words.nth(1).filter(|state| LISTEN_STATES.contains(state))?;
+    socket_address(local)
+}
+
+fn socket_address(text: &str) -> Option<SocketAddr> {
+    let (ip, port) = text.split_once(':')?;
     Some(SocketAddr::new(address(ip)?, u16::from_str_radix(port, 16).ok()?))
 }
 
@@ -90,6 +108,17 @@ mod tests {
     use std::net::{TcpListener, TcpStream, UdpSocket};
 
     use super::*;
+
+    #[test]
+    fn only_open_connections_have_an_owner() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let destination = listener.local_addr().unwrap();
+        let client = TcpStream::connect(destination).unwrap();
+        let source = client.local_addr().unwrap();
+        assert_eq!(connection_owner(source, destination), Some(nix::unistd::geteuid().as_raw()));
+        drop(client);
+        assert_eq!(connection_owner(source, destination), None);
+    }
 
     #[test]
     fn finds_listeners_by_port() {

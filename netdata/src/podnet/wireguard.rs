@@ -43,7 +43,7 @@ use plan::Identity;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkWireguard, packet_route::route::RouteAttribute};
 use selection::{Scope, Selection};
 use socket::Socket;
-use utils::{AtomicFile, spawn_blocking};
+use utils::{AtomicFile, KeyFile, spawn_blocking};
 
 use crate::{
     Config,
@@ -63,9 +63,11 @@ pub const PORT: u16 = 51820;
 
 /// Higher than the bridge route's, so that the bridge wins even if the podCIDR equals the cluster CIDR.
 const ROUTE_METRIC: u32 = 2048;
-/// These two are relative to the data directory.
-const KEY_FILE: &str = "network/wireguard.key";
+/// These three are relative to the data directory.
+pub const KEY_FILE: &str = "network/wireguard.key";
 const PUBLIC_SCOPE_MARKER: &str = "network/wireguard-public";
+/// The latest rotation of all credentials that this node has followed.
+const ROTATION_FILE: &str = "network/wireguard-rotation";
 
 /// Checks for `--wireguard` that the kernel supports WireGuard and that the port is available. Changes nothing.
 pub async fn check(names: &Names, port: u16) -> Result<()> {
@@ -96,7 +98,7 @@ async fn probe(names: &Names, port: u16) -> Result<()> {
 /// With `--wireguard`, blocks unencrypted pod traffic. Without, removes what the flag has left. Runs before any Node is
 /// known, so it keeps what a previous agent has set up for them.
 pub async fn apply_mode(config: &Config, links: &Links) -> Result<()> {
-    let (path, marker) = (key_file(config), public_scope_marker(config));
+    let marker = public_scope_marker(config);
     if config.wireguard {
         let mut has_rules = !marker.exists();
         for family in config.cluster_cidr.families().map(AddressFamily::Ip) {
@@ -106,11 +108,11 @@ pub async fn apply_mode(config: &Config, links: &Links) -> Result<()> {
             let selection = Selection { scope: Scope::AllNodes, nodes: Vec::new(), node_ips: NodeIps::default() };
             nft::apply_text(&rules::replace(&config.names, config.cluster_cidr, &selection)).await?;
         }
-        private_key(&path).map_err(Error::file("read or create the WireGuard key", &path))?;
+        private_key(config)?;
         remove_file(&marker)?;
         return cleanup::remove_tunnels(links, &config.names).await;
     }
-    if !marker.exists() && (path.exists() || links.index(&config.names.wireguard).await?.is_some()) {
+    if !marker.exists() && (key_file(config).exists() || links.index(&config.names.wireguard).await?.is_some()) {
         tracing::warn!("pod traffic to all nodes is no longer encrypted (no --wireguard)");
         remove(config, links).await?;
     }
@@ -127,7 +129,10 @@ pub async fn is_set_up(config: &Config) -> bool {
 
 async fn remove(config: &Config, links: &Links) -> Result<()> {
     cleanup::remove_wireguard(links, &config.names, config.cluster_cidr.families()).await?;
-    [endpoints_file(config), key_file(config), public_scope_marker(config)].iter().try_for_each(|it| remove_file(it))
+    let stored_key = KeyFile::of_node(&config.data_dir, KEY_FILE).stored_path();
+    [endpoints_file(config), key_file(config), stored_key, public_scope_marker(config)]
+        .iter()
+        .try_for_each(|it| remove_file(it))
 }
 
 /// The interface's addresses and MTU.
@@ -146,11 +151,34 @@ pub struct Interface {
     rules: Option<String>,
     /// Nodes already logged as having no key.
     keyless: BTreeSet<String>,
+    /// What [`ROTATION_FILE`] should say, once known. On a full disk, it keeps the key from being replaced again.
+    rotation: Option<String>,
 }
 
 impl Interface {
     pub fn new(config: &Arc<Config>) -> Interface {
-        Interface { config: Arc::clone(config), applied: None, rules: None, keyless: BTreeSet::new() }
+        Interface { config: Arc::clone(config), applied: None, rules: None, keyless: BTreeSet::new(), rotation: None }
+    }
+
+    /// Replaces the key, if there is one, once for each rotation of all credentials. Returns whether it did. The next
+    /// `sync` applies the new key, and other nodes refuse this one until they know it.
+    pub fn follow_rotation(&mut self, rotation: &str) -> Result<bool> {
+        let record = self.config.data_dir.join(ROTATION_FILE);
+        if self.rotation.get_or_insert_with(|| fs::read_to_string(&record).unwrap_or_default()).as_str() == rotation {
+            return Ok(false);
+        }
+        let file = KeyFile::of_node(&self.config.data_dir, KEY_FILE);
+        let has_key = file.path().exists();
+        if has_key {
+            generate_key(&file).map_err(Error::file("replace the WireGuard key", key_file(&self.config)))?;
+            self.applied = None;
+            tracing::info!("replaced the WireGuard key");
+        }
+        self.rotation = Some(rotation.to_owned());
+        if let Err(error) = AtomicFile::new(&record).write(rotation) {
+            tracing::warn!(path = %record.display(), %error, "failed to record the rotation of the WireGuard key");
+        }
+        Ok(has_key)
     }
 
     /// Makes the next `sync` reconfigure the interface and rules, in case they were modified. Sessions are not
@@ -187,11 +215,11 @@ impl Interface {
     async fn sync_link(&mut self, links: &Links, link: LinkConfig, selection: Selection) -> Result<Identity> {
         let config = Arc::clone(&self.config);
         if !config.wireguard {
-            let (marker, path) = (public_scope_marker(&config), key_file(&config));
+            let marker = public_scope_marker(&config);
             if !marker.exists() {
                 AtomicFile::new(&marker).write([]).map_err(Error::file("write", &marker))?;
             }
-            private_key(&path).map_err(Error::file("read or create the WireGuard key", &path))?;
+            private_key(&config)?;
         }
         if self.applied != Some(link) {
             probe(&config.names, config.wireguard_port).await?;
@@ -212,9 +240,9 @@ impl Interface {
             Err(e) if !is_errno(&e, libc::EEXIST) => return Err(Error::netlink("create", name)(e)),
             _ => {}
         }
-        let (path, port, interface) = (key_file(&self.config), self.config.wireguard_port, name.clone());
+        let (config, port, interface) = (Arc::clone(&self.config), self.config.wireguard_port, name.clone());
         let configure = move || {
-            let key = private_key(&path).map_err(Error::file("read or create the WireGuard key", &path))?;
+            let key = private_key(&config)?;
             let set = Socket::open().and_then(|socket| socket.set(Request::set_key_and_port(&interface, key, port)));
             set.map_err(Error::system("set the key and port of", interface))
         };
@@ -273,12 +301,22 @@ fn set_peers(config: &Config, selection: &Selection) -> Result<(Identity, BTreeS
     Ok((Identity { key, port: device.port }, plan.keyless_nodes))
 }
 
-/// Reads or generates the private key. Any 32 bytes are valid, since the kernel clamps them.
-fn private_key(path: &Path) -> io::Result<[u8; 32]> {
+fn private_key(config: &Config) -> Result<[u8; 32]> {
+    let file = KeyFile::of_node(&config.data_dir, KEY_FILE);
+    read_or_generate_key(&file).map_err(Error::file("read or create the WireGuard key", key_file(config)))
+}
+
+/// Any 32 bytes are valid, since the kernel clamps them.
+fn generate_key(file: &KeyFile) -> io::Result<()> {
+    let mut key = [0; 32];
+    File::open("/dev/urandom")?.read_exact(&mut key)?;
+    file.write(key)
+}
+
+fn read_or_generate_key(file: &KeyFile) -> io::Result<[u8; 32]> {
+    let path = file.path();
     if !path.exists() {
-        let mut key = [0; 32];
-        File::open("/dev/urandom")?.read_exact(&mut key)?;
-        AtomicFile::new(path).write(key)?;
+        generate_key(file)?;
     }
     fs::read(path)?
         .try_into()

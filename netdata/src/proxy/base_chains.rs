@@ -12,6 +12,7 @@ use api::{
         ip_family::{Family, HasIpFamily},
     },
 };
+use shared::local_only::LocalOnly;
 
 use crate::{
     dns,
@@ -25,7 +26,7 @@ use crate::{
         text::{self, address_type, key_type, lookup},
     },
     podnet::cni::NetworkMode,
-    proxy::{node_port_addresses::NodePortAddresses, routed_clients, ruleset::Ruleset},
+    proxy::{local_clients, node_port_addresses::NodePortAddresses, routed_clients, ruleset::Ruleset},
 };
 
 /// The inputs of one IP family's base chains.
@@ -42,6 +43,8 @@ pub struct BaseChains {
     pub node_port_addresses: NodePortAddresses,
     /// The ranges of this family, besides pods and nodes, that may connect to pods and cluster IPs.
     pub routed_clients: Vec<Cidr>,
+    /// Set if other machines are not served.
+    pub local_only: Option<LocalOnly>,
 }
 
 impl BaseChains {
@@ -65,7 +68,7 @@ const MAX_RETRANSMITTED_DESTINATIONS: u32 = 256;
 
 /// In WSL2's mirrored mode, TCP and UDP to 127.0.0.1 leave and return through this interface, even between two Linux
 /// programs. Only Windows is at its other end.
-const WSL_LOOPBACK: &str = "loopback0";
+pub(crate) const WSL_LOOPBACK: &str = "loopback0";
 
 /// Returns the chunks of one transaction that replaces the table. It is added before it is deleted, because deleting a
 /// missing table is an error.
@@ -252,7 +255,7 @@ fn declare(base: &BaseChains) -> String {
   }}
   chain prerouting {{
     type nat hook prerouting priority dstnat; policy accept;
-    jump services
+    jump {prerouting_target}
   }}
   chain output {{
     type nat hook output priority -100; policy accept;
@@ -286,9 +289,11 @@ fn declare(base: &BaseChains) -> String {
     oifname \"{vxlan}\" tcp flags syn / syn,rst tcp option maxseg size set rt mtu
     iifname \"{vxlan}\" tcp flags syn / syn,rst tcp option maxseg size set rt mtu
   }}
-{client_checks}}}
+{client_checks}{local_checks}}}
 ",
         client_checks = routed_clients::declare(base),
+        local_checks = base.local_only.as_ref().map(|policy| local_clients::declare(base, policy)).unwrap_or_default(),
+        prerouting_target = if base.local_only.is_some() { local_clients::CHAIN } else { "services" },
         called = count(COUNT_CHAIN),
         refused = count(REJECT_CHAIN),
         silenced = count(DROP_CHAIN),

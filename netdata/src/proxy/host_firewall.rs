@@ -305,6 +305,7 @@ table bridge filter {
             disabled: Default::default(),
             node_port_addresses: Default::default(),
             routed_clients: Vec::new(),
+            local_only: None,
         }
     }
 

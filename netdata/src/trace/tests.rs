@@ -38,6 +38,7 @@ impl Fixture {
             disabled: Default::default(),
             node_port_addresses: Default::default(),
             routed_clients: Vec::new(),
+            local_only: None,
         };
         let nodes = [("192.168.1.2", "b"), ("192.168.9.3", "c")];
         let nodes = nodes.map(|(address, name)| (ip(address), name.to_owned())).into();

@@ -138,6 +138,7 @@ impl Node {
             cluster_domain: "cluster.local".to_owned(),
             resolv_conf: self.dir.join("resolv.conf"),
             dev_host_ips: None,
+            local_only: None,
             dns_standby: None,
             data_dir: self.dir.join("data"),
             run_dir: self.dir.join("run"),

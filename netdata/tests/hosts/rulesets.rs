@@ -118,6 +118,7 @@ fn json_updates_match_full_text_table() {
             disabled: Default::default(),
             node_port_addresses: Default::default(),
             routed_clients: Vec::new(),
+            local_only: None,
         };
         assert_matches_full_table(family, &base);
     }

@@ -128,6 +128,12 @@ async fn serve(listener: TcpListener, state: Arc<PortState>) {
             accepted = accept(&listener) => accepted,
             () = reached(&mut phase, Phase::Draining) => break,
         };
+        if let Some(policy) = &state.proxy.local_only
+            && !stream.local_addr().is_ok_and(|local| policy.admits(from.ip(), local))
+        {
+            tracing::debug!(%from, "closed a connection from another machine");
+            continue;
+        }
         // A trusted proxy stands for many clients, whose requests are limited one by one.
         let client = Some(from.ip()).filter(|ip| !state.proxy.trusted_proxies.contains(*ip));
         let Some(slot) = slots.acquire(client.as_ref()) else {

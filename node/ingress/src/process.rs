@@ -110,6 +110,7 @@ fn proxy_state(config: &Config, client: &Client) -> io::Result<ProxyState> {
     proxy.trusted_proxies = TrustedProxies(config.trusted_proxies.clone());
     proxy.body_storage = BodyStorage::new(config.state_dir.clone());
     proxy.relay_ports = config.relay_ports;
+    proxy.local_only.clone_from(&config.local_only);
     if config.has_access_log {
         proxy.log = Some(AccessLog::new(io::stdout(), &proxy.metrics)?);
     }
@@ -129,7 +130,7 @@ async fn serve(
 ) -> End {
     let client = link.client.clone();
     let heartbeat = client.watchdog().register(COMPONENT, STALL_TIMEOUT);
-    let last_known = LastKnown::new(&config.state_dir);
+    let last_known = LastKnown::new(&config.data_dir);
     let mut requests = pin!(stream::repeat(()).then(|()| control.next_request(&proxy.metrics)).peekable());
     tokio::select! {
         () = follow_routes(config, &client, control, &heartbeat, proxy, &last_known, listeners) => {}

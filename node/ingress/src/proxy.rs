@@ -19,6 +19,7 @@ use client::Client;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use hyper::body::Incoming;
 use parking_lot::RwLock;
+use shared::local_only::LocalOnly;
 use tokio::sync::Semaphore;
 
 use self::{
@@ -83,6 +84,8 @@ pub struct ProxyState {
     pub trusted_proxies: TrustedProxies,
     /// The host's ports that lead to 80 and 443 of a development cluster.
     pub relay_ports: Option<[u16; 2]>,
+    /// Set if other machines are not served.
+    pub local_only: Option<LocalOnly>,
     pub metrics: Arc<IngressMetrics>,
     /// Counts the requests that match no route.
     pub unrouted: Meter,
@@ -174,6 +177,7 @@ impl ProxyState {
             body_storage: BodyStorage::new(PathBuf::new()),
             trusted_proxies: proxies,
             relay_ports: None,
+            local_only: None,
             hashing_permits: Arc::new(Semaphore::new(MAX_HASHING_THREADS)),
             auth_secrets: AuthSecrets::default(),
             rate_limiter: RateLimiter::default(),

@@ -71,7 +71,7 @@ pub use mount_points::{KERNEL_MOUNTS, resolve as resolve_symlinks};
 pub use oci::{arguments, working_dir};
 use parking_lot::{Mutex, MutexGuard};
 pub use pod_cgroups::CgroupTree;
-pub use pod_cgroups::{AllocatableLimits, CgroupSettings, SwapBehavior};
+pub use pod_cgroups::{AllocatableLimits, CgroupSettings, PidLimit, SwapBehavior};
 pub use readings::{Connections, ContainerPhase, ContainerReading};
 pub use rootfs::check_overlay_support;
 pub use sandbox::live_shim;

@@ -9,7 +9,7 @@ mod tree;
 use std::{fs, io, path::PathBuf};
 
 use host::{cgroup::Usage, isolation, net_stats};
-pub use settings::{AllocatableLimits, CgroupSettings, SwapBehavior};
+pub use settings::{AllocatableLimits, CgroupSettings, PidLimit, SwapBehavior};
 pub use tree::CgroupTree;
 use utils::AtomicFile;
 

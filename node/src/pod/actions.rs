@@ -125,6 +125,7 @@ pub async fn volumes(
     terminating: watch::Receiver<bool>,
     is_refresh: bool,
 ) -> Outcome {
+    credentials.follow_signing_key(context.signing_key.borrow().clone());
     let work = async {
         let services = references::services(&context.services, &cached_sources).await.unwrap_or_default();
         let sources =

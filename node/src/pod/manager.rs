@@ -44,7 +44,7 @@ use super::{
     restore::RuntimePod,
     source_poll,
     state_update::REFRESH_INTERVAL,
-    worker,
+    token_renewal, worker,
     worker::{DesiredPod, Footprint, Handle, Signals, WorkerSeed},
 };
 use crate::{
@@ -73,6 +73,8 @@ pub struct Manager {
     uid_by_task: HashMap<Id, String>,
     /// By pod UID. A snapshot restore can bring an orphan back.
     orphan_removals: HashMap<String, AbortHandle>,
+    /// The latest replacement of all pods' tokens.
+    token_renewal: Option<AbortHandle>,
     /// Whether an API server has listed this node's pods.
     synced: bool,
     /// Whether the last pass over all pods found a resize, which a change to any pod may make room for.
@@ -91,6 +93,7 @@ impl Manager {
             tasks: JoinSet::new(),
             uid_by_task: HashMap::new(),
             orphan_removals: HashMap::new(),
+            token_renewal: None,
             synced: false,
             has_resizes: false,
         }
@@ -108,6 +111,10 @@ impl Manager {
         let mut pod_cidrs = self.context.network.pod_cidrs();
         let mut plugin_changes = self.context.devices.changes();
         let mut health_changes = self.context.devices.dra.drivers.health.subscribe();
+        let mut signing_key = self.context.signing_key.subscribe();
+        if signing_key.borrow().is_some() {
+            self.renew_tokens();
+        }
         let volume_stats = Arc::clone(&self.context.volume_stats);
         let mut initial_sync = std::pin::pin!(pods.synced());
         let mut source_polls = tokio::time::interval(REFRESH_INTERVAL.unsigned_abs());
@@ -124,7 +131,11 @@ impl Manager {
                 }
                 Ok(()) = plugin_changes.changed() => self.wake_device_users(),
                 Ok(()) = health_changes.changed() => self.wake_device_users(),
-                _ = source_polls.tick() => self.poll_sources(),
+                Ok(()) = signing_key.changed() => self.renew_tokens(),
+                _ = source_polls.tick() => {
+                    self.poll_sources();
+                    self.repeat_lost_confirmation();
+                }
                 () = &mut initial_sync, if !self.synced => {
                     self.synced = true;
                     self.reconcile();
@@ -393,6 +404,24 @@ impl Manager {
         let poll = source_poll::poll(Arc::clone(&self.context), workers, jiff::Timestamp::now());
         // The next poll replaces one that a slow server holds up.
         self.tasks.spawn(tokio::time::timeout(REFRESH_INTERVAL.unsigned_abs(), poll).map(drop));
+    }
+
+    /// Replaces all pods' tokens with those of the announced signing key.
+    fn renew_tokens(&mut self) {
+        let workers = self.workers.values().map(|handle| Arc::clone(&handle.signals)).collect();
+        let key_id = self.context.signing_key.borrow().clone();
+        let renewal = token_renewal::renew(self.context.client.clone(), Arc::clone(&self.node.nodes), workers, key_id);
+        if let Some(previous) = self.token_renewal.replace(self.tasks.spawn(renewal)) {
+            previous.abort();
+        }
+    }
+
+    /// A Node that is restored or registered again loses the confirmation of the signing key.
+    fn repeat_lost_confirmation(&mut self) {
+        let is_confirmed = token_renewal::is_confirmed(&self.node.nodes, self.context.signing_key.borrow().as_deref());
+        if !is_confirmed && self.token_renewal.as_ref().is_none_or(AbortHandle::is_finished) {
+            self.renew_tokens();
+        }
     }
 
     /// Removes pods that have neither an object nor a checkpoint.

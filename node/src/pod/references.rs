@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use client::{Cache, Client, Object, object};
 use futures_util::future::try_join_all;
 use host::util::pod_object::containers;
@@ -42,6 +43,8 @@ const MAX_TOKEN_AGE: SignedDuration = SignedDuration::from_hours(24);
 pub struct CachedCredentials {
     /// Each token with the period from its request to its refresh. A clock that is set back also leaves that period.
     tokens: HashMap<TokenKey, (String, Range<Timestamp>)>,
+    /// The signing key that was announced when the tokens were last checked.
+    pub signing_key: Option<String>,
     certificates: certificates::Certificates,
 }
 
@@ -50,6 +53,35 @@ impl CachedCredentials {
     pub fn has_fresh_tokens(&self, now: Timestamp) -> bool {
         self.tokens.values().all(|(_, fresh)| fresh.contains(&now))
     }
+
+    /// Makes the tokens of other keys than the announced one due. If an announcement is withdrawn, as by a restore, all
+    /// are.
+    pub fn follow_signing_key(&mut self, announced: Option<String>) {
+        for (token, fresh) in self.tokens.values_mut() {
+            let is_due = match announced {
+                Some(_) => key_id(token) != announced,
+                None => self.signing_key.is_some(),
+            };
+            if is_due {
+                fresh.end = fresh.start;
+            }
+        }
+        self.signing_key = announced;
+    }
+
+    /// Whether all tokens have followed an announcement. A server that lags may still sign with the previous key.
+    pub fn is_of_key(&self, announced: Option<&str>) -> bool {
+        let is_signed_by_it = |token: &str| announced.is_none() || key_id(token).as_deref() == announced;
+        self.signing_key.as_deref() == announced
+            && self.tokens.values().all(|(token, fresh)| !fresh.is_empty() && is_signed_by_it(token))
+    }
+}
+
+/// Returns the `kid` in a token's header.
+fn key_id(token: &str) -> Option<String> {
+    let header = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').next()?).ok()?;
+    let header: serde_json::Value = serde_json::from_slice(&header).ok()?;
+    header["kid"].as_str().map(str::to_owned)
 }
 
 /// Fetches everything that the pod's volumes and containers refer to. A missing object is recorded in the result;
@@ -239,4 +271,32 @@ pub struct PullSecrets {
     pub missing: Vec<String>,
     /// Whether a Secret could not be read, as while no API server is reachable.
     pub has_unread: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_of_another_key_are_due() {
+        let now = Timestamp::UNIX_EPOCH;
+        let token = BASE64_URL_SAFE_NO_PAD.encode(r#"{"kid":"a"}"#) + ".e30.c2ln";
+        for (before, announced, is_due) in [
+            (None, None, false),
+            (None, Some("a"), false),
+            (None, Some("b"), true),
+            (Some("a"), Some("a"), false),
+            (Some("b"), Some("b"), true),
+            (Some("a"), None, true),
+        ] {
+            let key = TokenKey { audience: None, expiration_seconds: 3600 };
+            let tokens = HashMap::from([(key, (token.clone(), now..now + MAX_TOKEN_AGE))]);
+            let mut credentials =
+                CachedCredentials { tokens, signing_key: before.map(str::to_owned), ..CachedCredentials::default() };
+            assert_eq!(credentials.is_of_key(announced), before == announced && !is_due, "{before:?} {announced:?}");
+            credentials.follow_signing_key(announced.map(str::to_owned));
+            let current = [credentials.has_fresh_tokens(now), credentials.is_of_key(announced)];
+            assert_eq!(current, [!is_due; 2], "{before:?} {announced:?}");
+        }
+    }
 }

@@ -2,10 +2,7 @@
 //!
 //! Each ConfigMap and Secret is fetched once, however many pods refer to it.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use client::{Client, Object};
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -33,26 +30,20 @@ struct PolledPod {
     signals: Arc<Signals>,
 }
 
-impl PolledPod {
-    fn request_refresh(&self) {
-        self.signals.refresh_volumes.store(true, Ordering::Release);
-        self.signals.wake.notify_one();
-    }
-}
-
 /// Makes one pass over the pods of these workers.
 pub async fn poll(context: Arc<Context>, workers: Vec<Arc<Signals>>, now: Timestamp) {
     let services = context.services.list();
+    let signing_key = context.signing_key.borrow().clone();
     let mut pods = Vec::new();
     for signals in workers {
         let Some(last) = signals.polled_sources.lock().clone() else { continue };
         // A refresh also saves the Services, for container restarts without an API server.
         let has_same_services = saves_same_services(&last.sources.services, &services, &last.namespace);
-        let pod = PolledPod { last, signals };
-        if has_same_services && pod.last.credentials.has_fresh_tokens(now) {
-            pods.push(pod);
+        let credentials = &last.credentials;
+        if has_same_services && credentials.has_fresh_tokens(now) && credentials.is_of_key(signing_key.as_deref()) {
+            pods.push(PolledPod { last, signals });
         } else {
-            pod.request_refresh();
+            signals.request_refresh();
         }
     }
     tokio::join!(
@@ -84,7 +75,7 @@ async fn poll_objects<K: Object + PartialEq>(
                 Ok(current) => {
                     for pod in users {
                         if objects(&pod.last.sources).get(name) != Some(&current) {
-                            pod.request_refresh();
+                            pod.signals.request_refresh();
                         }
                     }
                 }

@@ -52,6 +52,7 @@ use super::{
     state::{ContainerRunState, DesiredState, ImageStep, PodState, Step},
     status_manager,
     status_sync::StatusSync,
+    token_renewal::PodTokens,
 };
 use crate::{
     context::{Context, STARTUP_PERMIT_TIMEOUT},
@@ -104,6 +105,8 @@ pub struct Signals {
     pub polled_sources: Mutex<Option<Arc<PolledSources>>>,
     /// Asks the worker to refresh the volumes.
     pub refresh_volumes: AtomicBool,
+    /// Notifies after each attempt to prepare or refresh the volumes.
+    pub tokens: watch::Sender<PodTokens>,
     /// True until an API server has listed a pod that was loaded from its checkpoint.
     pub unconfirmed: AtomicBool,
     /// True once the pod is terminating; cancels waits that only startup needs.
@@ -121,6 +124,13 @@ pub struct Signals {
     pub eviction: OnceLock<Eviction>,
     /// The admission rejection, set before the worker starts.
     pub rejection: OnceLock<PodRejection>,
+}
+
+impl Signals {
+    pub fn request_refresh(&self) {
+        self.refresh_volumes.store(true, Ordering::Release);
+        self.wake.notify_one();
+    }
 }
 
 /// What a worker reports for node-pressure eviction.
@@ -191,6 +201,9 @@ pub async fn run(
     // an API server to confirm that it still exists. For any other pod, the loop below clears the flag at once, unless
     // the pod came from its checkpoint and no API server has listed it yet.
     worker.state.unconfirmed = worker.state.sandbox != Step::Done && !is_static(&worker.pod);
+    if worker.state.sandbox != Step::Done {
+        worker.signals.tokens.send_replace(PodTokens::None);
+    }
     worker.remove_unstarted().await;
     if worker.state.sandbox == Step::Done {
         worker.spawn(sandbox_check::network(Arc::clone(&worker.context), Arc::clone(&worker.pod)));
@@ -372,11 +385,13 @@ impl Worker {
                     // Nothing else may ever refresh this pod's volumes.
                     self.state.refresh_at.get_or_insert(now + super::state_update::REFRESH_INTERVAL);
                 }
-                *self.signals.polled_sources.lock() = Some(Arc::new(PolledSources {
+                let polled = Arc::new(PolledSources {
                     namespace: client::object::namespace(&*self.pod).to_owned(),
                     sources: Arc::clone(&volumes.sources),
                     credentials: volumes.credentials.clone(),
-                }));
+                });
+                *self.signals.polled_sources.lock() = Some(Arc::clone(&polled));
+                self.publish_tokens(polled);
                 if let Some(error) = volumes.driver_error.take() {
                     self.apply_outcome(Outcome::Volumes(Err(error)), now);
                 }
@@ -384,6 +399,7 @@ impl Worker {
                 self.save_inputs();
             }
             Outcome::Volumes(Err(error)) => {
+                self.signals.tokens.send_modify(|_| {});
                 tracing::debug!(pod = uid(&self.pod), %error, "failed to prepare or refresh volumes");
                 if let Some(note) = self.state.apply_volume_error(&error, now) {
                     self.context.events.pod(&self.pod, None, note);
@@ -444,6 +460,13 @@ impl Worker {
             }
             Outcome::StatusWritten(result) => self.status_sync.apply_result(result, now),
         }
+    }
+
+    /// Reports the tokens of freshly built volumes, and has them replaced if the signing key has changed meanwhile.
+    fn publish_tokens(&mut self, polled: Arc<PolledSources>) {
+        self.state.is_refresh_requested |= polled.credentials.signing_key != *self.context.signing_key.borrow();
+        let has_tokens = !polled.sources.tokens.is_empty() || self.context.drivers.records.has_mounts(uid(&self.pod));
+        self.signals.tokens.send_replace(if has_tokens { PodTokens::Issued(polled) } else { PodTokens::None });
     }
 
     /// Applies a change that may terminate containers.

@@ -25,17 +25,14 @@ use utils::Backoff;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 pub(super) use self::identity::expiry_time;
+use self::identity::{Lifetime, first_der, lifetime};
 pub use self::{
     identity::{Identity, renewal_time},
     token::{Token, ca_hash},
     transport::{JoinFailure, UnverifiedCa, fetch_ca, post_with_token},
 };
-use self::{
-    identity::{Lifetime, first_der, lifetime},
-    transport::post_verified,
-};
 use crate::{
-    Config, Error, migrate,
+    Config, Error, key_files, migrate,
     registration::{server_list, server_search},
     state_files,
 };
@@ -50,7 +47,7 @@ pub struct JoinParams<'a> {
     pub token: Option<&'a str>,
     pub node_name: &'a str,
     pub node_ip: IpAddr,
-    /// Where the identity is stored.
+    /// The subdirectory of the data directory that links to the identity.
     pub dir: PathBuf,
 }
 
@@ -157,7 +154,8 @@ pub async fn load_or_join(join_params: &JoinParams<'_>) -> Result<Identity, Erro
     let (identity, servers) = match join(join_params, &token, current_identity.as_ref(), &secret).await {
         Err(Error::Refused(reason)) if has_lost_secret => {
             // No server knows the new secret, and it would hide that the old one is missing.
-            in_place(|| fs::remove_file(&secret_path)).map_err(Error::io("remove", &secret_path))?;
+            let file = key_files::in_dir(&join_params.dir, SECRET_FILE);
+            in_place(|| file.remove()).map_err(Error::io("remove", &secret_path))?;
             let path = secret_path.display();
             return Err(Error::Refused(format!("{path} is missing: put it back, if you have it; {reason}")));
         }
@@ -302,11 +300,11 @@ async fn request_certificate(
     current_identity: Option<&Identity>,
     request: &NodeJoinRequest,
 ) -> Result<NodeJoinResponse, JoinFailure> {
-    let mut response = post_verified(None, server, token, paths::JOIN, request).await;
+    let mut response = post_with_token(None, server, token, paths::JOIN, request).await;
     // If the server refuses, try again with the client certificate: a node whose secret is not recorded
     // has no other proof. It is not sent at first, since an expired one would fail the TLS handshake.
     if let (Err(JoinFailure::Fatal(_)), Some(current_identity)) = (&response, current_identity) {
-        match post_verified(Some(current_identity), server, token, paths::JOIN, request).await {
+        match post_with_token(Some(current_identity.pem().as_slice()), server, token, paths::JOIN, request).await {
             Err(JoinFailure::Retryable(_)) => {}
             with_certificate => response = with_certificate,
         }
@@ -320,8 +318,8 @@ async fn request_certificate(
 /// One file, so that certificates and key are replaced atomically.
 pub(crate) const IDENTITY_FILE: &str = "identity.json";
 /// Generated once per machine; servers use it to recognize the node.
-const SECRET_FILE: &str = "secret";
-const NAME_FILE: &str = "node-name";
+pub(crate) const SECRET_FILE: &str = "secret";
+pub(crate) const NAME_FILE: &str = "node-name";
 
 /// Returns this machine's node secret, generating it if needed.
 pub fn secret(dir: &Path) -> Result<String, Error> {
@@ -334,7 +332,7 @@ pub fn secret(dir: &Path) -> Result<String, Error> {
         .map_err(|error| Error::Internal(format!("make a secret: {error}")))?;
     let secret = hex::encode(Sha256::digest(key.serialize_der()));
     // Persist it before any server sees it.
-    state_files::write(dir, SECRET_FILE, &secret)?;
+    in_place(|| key_files::write(&key_files::in_dir(dir, SECRET_FILE), &secret))?;
     Ok(secret)
 }
 
@@ -351,7 +349,7 @@ fn load(dir: &Path) -> Result<Option<Identity>, Error> {
 pub fn save(dir: &Path, identity: &Identity) -> Result<(), Error> {
     let text = serde_json::to_string_pretty(identity)
         .map_err(|error| Error::Internal(format!("encode the node's identity: {error}")))?;
-    state_files::write(dir, IDENTITY_FILE, &text)
+    in_place(|| key_files::write(&key_files::in_dir(dir, IDENTITY_FILE), &text))
 }
 
 #[cfg(test)]

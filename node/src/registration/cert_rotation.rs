@@ -4,7 +4,7 @@
 use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use crate::tls::ServingConfig;
-use api::cluster_api::TrustUpdate;
+use api::{cluster_api::TrustUpdate, well_known::TRUST_VERSION_ANNOTATION};
 use client::{Client, Credentials};
 use host::util::blocking::in_place;
 use jiff::Timestamp;
@@ -62,7 +62,7 @@ impl Renewal {
         let (namespaces, mut announced) = (self.client.cache::<Namespace>(), None::<String>);
         let mut backoff = Backoff::new(SYNC_BACKOFF_MIN, SYNC_BACKOFF_MAX);
         loop {
-            let announcement = trust::next_announcement(&namespaces, announced.as_deref());
+            let announcement = trust::next_announcement(&namespaces, TRUST_VERSION_ANNOTATION, announced.as_deref());
             let announcement = tokio::time::timeout(delay, announcement).await;
             if let Ok(version) = announcement {
                 // A failure must not hold up a renewal.

@@ -1,9 +1,6 @@
 //! The cluster's revocations and CA rotations, as a node follows them.
 
-use api::{
-    cluster_api::{TrustUpdate, paths},
-    well_known::TRUST_VERSION_ANNOTATION,
-};
+use api::cluster_api::{TrustUpdate, paths};
 use client::{Cache, Client, RequestContent};
 use k8s_openapi::api::core::v1::Namespace;
 
@@ -15,14 +12,13 @@ pub async fn exchange(client: &Client, applied: &TrustUpdate) -> Result<TrustUpd
     client.call(http::Method::POST, paths::NODE_TRUST.to_owned(), Some(content)).await.map_err(Error::Renewal)
 }
 
-/// Waits until the servers announce another version than `seen`, and returns it.
-pub async fn next_announcement(namespaces: &Cache<Namespace>, seen: Option<&str>) -> Option<String> {
+/// Waits until the servers announce another value than `seen` in an annotation of `kube-system`, and returns it.
+pub async fn next_announcement(namespaces: &Cache<Namespace>, annotation: &str, seen: Option<&str>) -> Option<String> {
     let mut changes = namespaces.subscribe();
     namespaces.synced().await;
     loop {
         let namespace = namespaces.get("", "kube-system");
-        let announced =
-            namespace.and_then(|it| it.metadata.annotations.as_ref()?.get(TRUST_VERSION_ANNOTATION).cloned());
+        let announced = namespace.and_then(|it| it.metadata.annotations.as_ref()?.get(annotation).cloned());
         if announced.as_deref() != seen {
             return announced;
         }

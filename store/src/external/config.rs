@@ -10,10 +10,10 @@ use std::{
 use http::Uri;
 use rustls::{
     ClientConfig, RootCertStore,
-    crypto::ring::sign::any_supported_type,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::{CertifiedKey, SingleCertAndKey},
 };
+use utils::tls::{KeyPairError, certified_key};
 
 use super::{error, keyspace::SEPARATOR};
 use crate::Error;
@@ -86,15 +86,10 @@ impl ClientCertificate {
         let invalid_key = |problem: &str| error(format!("--datastore-keyfile {}: {problem}", self.key_file.display()));
         let key = PrivateKeyDer::from_pem_slice(&read("--datastore-keyfile", &self.key_file)?)
             .map_err(|_| invalid_key("expected an unencrypted private key in PEM format"))?;
-        let key = any_supported_type(&key)
-            .map_err(|_| invalid_key("expected an RSA (2048 to 4096 bits), P-256, P-384 or Ed25519 key"))?;
-        // rustls' own check parses only X.509 v3. A certificate of any version contains its public key verbatim.
-        if let Some(public_key) = key.public_key()
-            && !chain[0].windows(public_key.len()).any(|bytes| bytes == &public_key[..])
-        {
-            return Err(invalid_key("it is not the key of the first certificate in --datastore-certfile"));
-        }
-        Ok(CertifiedKey::new(chain, key))
+        certified_key(chain, key).map_err(|error| match error {
+            KeyPairError::Mismatch => invalid_key("it is not the key of the first certificate in --datastore-certfile"),
+            error => invalid_key(&error.to_string()),
+        })
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
     pki::{ParsedCsr, Pki, Signer, SigningOptions},
     registry::change::{Change, WriteOp},
     request::user::MASTERS,
-    trust::inventory,
+    trust::{credentials::refusals, inventory},
     util::clock,
 };
 
@@ -78,7 +78,7 @@ pub fn run<'a>(context: &'a AdmissionContext<'_>, change: &'a mut Change<'_>) ->
         }
         if verb == "approve" && context.trust.is_managed {
             let pki = context.trust.pki();
-            sign(&pki, &signer, &mut change.new);
+            sign(&pki, &signer, &mut change.new)?;
             let pem = BASE64_STANDARD.decode(str_field(&change.new["status"], "certificate")).unwrap_or_default();
             let issued = pki.describe_client_pem(&String::from_utf8_lossy(&pem));
             change.claims.ops.extend(issued.as_ref().map(inventory::put));
@@ -98,14 +98,15 @@ fn reject_masters(kind: &Kind, name: &str, signer: &str, object: &Value) -> Resu
     Ok(())
 }
 
-fn sign(pki: &Pki, signer: &str, object: &mut Value) {
+fn sign(pki: &Pki, signer: &str, object: &mut Value) -> Result<(), Status> {
     let has_condition =
         |kind: &str| items(&object["status"], "conditions").iter().any(|it| str_field(it, "type") == kind);
     let is_signed = non_empty_str(&object["status"], "certificate").is_some();
-    let Some(signer) = Signer::named(signer) else { return };
+    let Some(signer) = Signer::named(signer) else { return Ok(()) };
     if is_signed || !has_condition("Approved") || has_condition("Denied") || has_condition("Failed") {
-        return;
+        return Ok(());
     }
+    refusals::refuse(&pki.state, "sign a certificate")?;
     let spec = &object["spec"];
     let request = BASE64_STANDARD.decode(str_field(spec, "request")).unwrap_or_default();
     let usages: Vec<&str> = items(spec, "usages").iter().filter_map(Value::as_str).collect();
@@ -123,4 +124,5 @@ fn sign(pki: &Pki, signer: &str, object: &mut Value) {
             object["status"]["conditions"] = conditions.collect();
         }
     }
+    Ok(())
 }

@@ -92,6 +92,14 @@ impl Mapping {
         })
     }
 
+    /// The claim that holds the groups, unless an expression gives them.
+    pub fn groups_claim(&self) -> Option<&str> {
+        match &self.groups {
+            Some(Source::Claim { name, .. }) => Some(name),
+            _ => None,
+        }
+    }
+
     /// Maps claims to a user. Fails if a claim is missing or a rule is violated.
     pub fn identity(&self, claims: &Value) -> Result<Identity, String> {
         let activation = Activation::new([("claims", claims)]);

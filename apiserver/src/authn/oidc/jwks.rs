@@ -131,6 +131,7 @@ impl Key {
                 let parameters = match (curve.as_str(), algorithm) {
                     ("P-256", "ES256") => &ECDSA_P256_SHA256_FIXED,
                     ("P-384", "ES384") => &ECDSA_P384_SHA384_FIXED,
+                    ("P-521", "ES512") => return tls_verify::verify_es512(point, message, signature),
                     _ => return false,
                 };
                 UnparsedPublicKey::new(parameters, point).verify(message, signature).is_ok()
@@ -151,7 +152,7 @@ mod tests {
         let fixture: Value = serde_json::from_str(FIXTURE).unwrap();
         let keys: Vec<Key> = items(&fixture, "keys").iter().filter_map(Key::read).collect();
         let tokens = fixture["tokens"].as_object().unwrap();
-        assert_eq!((keys.len(), tokens.len()), (2, 5));
+        assert_eq!((keys.len(), tokens.len()), (3, 6));
         for (algorithm, token) in tokens {
             let mut token = Jwt::read(token.as_str().unwrap()).unwrap();
             let verifying_keys = |token: &Jwt<'_>| keys.iter().filter(|key| key.verify(token)).count();

@@ -99,6 +99,37 @@ impl Record {
     pub fn without(&self, ids: &[String]) -> Self {
         Self { keys: self.keys.iter().filter(|key| !ids.contains(&key.id)).cloned().collect() }
     }
+
+    /// Whether the newest key is gone, so that the record needs a new one.
+    pub fn lacks_signer(&self) -> bool {
+        self.keys.last().is_none_or(|newest| newest.replaced.is_some())
+    }
+
+    /// Returns the record of only the active key.
+    pub fn only_signer(&self, now: i64) -> Self {
+        let signer = self.keys.get(self.signer_index(now)).cloned();
+        Self { keys: Vec::from_iter(signer.map(|key| Entry { replaced: None, ..key })) }
+    }
+
+    pub fn ids_missing_from(&self, other: &Self) -> Vec<String> {
+        self.keys.iter().filter(|key| other.position(&key.id).is_none()).map(|key| key.id.clone()).collect()
+    }
+
+    /// Adds the keys that follow this record's newest in `other`. A store that was rolled back has never had them.
+    pub fn continued_by(mut self, other: &Self) -> Self {
+        if let Some(newest) = self.keys.last_mut()
+            && let Some(index) = other.position(&newest.id)
+            && index + 1 < other.keys.len()
+        {
+            newest.replaced = other.keys[index].replaced;
+            self.keys.extend_from_slice(&other.keys[index + 1..]);
+        }
+        self
+    }
+
+    fn position(&self, id: &str) -> Option<usize> {
+        self.keys.iter().position(|key| key.id == id)
+    }
 }
 
 #[cfg(test)]
@@ -156,6 +187,26 @@ mod tests {
         );
         let rotated_early = scheduled.rotated(key("c"), NOW + 5).unwrap();
         assert_eq!([NOW, NOW + 5, NOW + PUBLISH_LEAD].map(|now| rotated_early.signer_index(now)), [0, 2, 2]);
+    }
+
+    #[test]
+    fn only_the_active_key_is_left_and_signs_for_good() {
+        let rotated = Record::first("a".into(), NOW, 0).rotated(key("b"), NOW).unwrap();
+        let scheduled = rotated.rotated(key("c"), NOW + PUBLISH_LEAD).unwrap();
+        let left = scheduled.only_signer(NOW);
+        assert_eq!(scheduled.ids_missing_from(&left), ["a", "c"]);
+        assert!(!left.lacks_signer() && scheduled.without(&["c".into()]).lacks_signer());
+    }
+
+    #[test]
+    fn older_record_adds_only_the_keys_that_follow() {
+        let record =
+            |ids: &str| ids.split(' ').fold(Record::default(), |record, id| record.rotated(key(id), NOW).unwrap());
+        for (newer, older, expected) in
+            [("b", "a b", "b"), ("c", "a b", "c"), ("b", "a b c", "b c"), ("a b", "a", "a b")]
+        {
+            assert_eq!(record(newer).continued_by(&record(older)), record(expected), "{newer} after {older}");
+        }
     }
 
     #[test]

@@ -31,7 +31,8 @@ impl Cluster for EtcdCluster {
 
     fn archive(&self) -> ClusterFuture<'_, Archive> {
         Box::pin(async {
-            let stream = self.0.cluster.snapshots().stream().await.map_err(to_cluster_error)?;
+            // etcd's message for an unavailable server would hide the reason.
+            let stream = self.0.snapshots().stream().await.map_err(|status| ClusterError::Other(status.message))?;
             Ok(Archive { len: stream.len, chunks: Box::pin(stream) })
         })
     }

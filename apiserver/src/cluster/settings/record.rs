@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Binds the ciphertext to this record.
-const WRAP_NAME: &str = "cluster settings";
+pub const WRAP_NAME: &str = "cluster settings";
 /// A server that is off must not hold up another one's start for long.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -56,7 +56,7 @@ impl SettingsStore {
         let Some(kv) = snapshot.get(keys::SETTINGS.as_bytes()) else {
             return StoredSettings { revision: 0, record: None };
         };
-        let record = self.app.storage.store.unwrap_secret(WRAP_NAME, &String::from_utf8_lossy(&kv.value));
+        let record = self.app.storage.store.unwrap_secret(&snapshot, WRAP_NAME, &String::from_utf8_lossy(&kv.value));
         let record = record.inspect_err(|status| tracing::error!("ignoring {}: {}", keys::SETTINGS, status.message));
         StoredSettings { revision: kv.mod_revision, record: record.ok() }
     }
@@ -65,12 +65,13 @@ impl SettingsStore {
     pub async fn replace(&self, revision: Revision, record: &[u8]) -> Result<bool, Status> {
         let store = &self.app.storage.store;
         let key = Bytes::from_static(keys::SETTINGS.as_bytes());
-        let value = Bytes::from(store.wrap(WRAP_NAME, record)?);
-        let txn = Txn {
+        let encryption::Sealed { value, guard } = store.wrap_record(WRAP_NAME, record)?;
+        let mut txn = Txn {
             compare: vec![Compare::ModRevision { key: key.clone(), equals: revision }],
             then: vec![Op::Put { key, value, lease: None }],
             ..Txn::default()
         };
+        txn.compare.extend(guard);
         store.txn(txn).await.map(|result| result.succeeded).map_err(store_failure)
     }
 

@@ -1,59 +1,58 @@
 //! Derives this server's shared secrets for its current CA.
 
+use api::cluster_api::TokenRole;
 use futures_util::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
 use parking_lot::Mutex;
 
-use super::proof::{BoundSecret, SharedSecrets};
-use crate::pki::{JoinToken, Pki};
+use super::proof::BoundSecret;
+use crate::pki::token_files::JoinSecrets;
 
 /// Runs when it is first awaited, so that it does not slow down a start. `None` if the runtime is shutting down.
 type Derivation = Shared<BoxFuture<'static, Option<BoundSecret>>>;
 
+#[derive(Default)]
 pub struct Verifiers {
-    secrets: SharedSecrets,
-    current: Mutex<Derivations>,
+    current: Mutex<Vec<Verifier>>,
+}
+
+#[derive(Clone)]
+pub(super) struct Verifier {
+    pub role: TokenRole,
+    pub derivation: Derivation,
+    secret: String,
+    ca_hash: String,
 }
 
 impl Verifiers {
-    pub fn new(secrets: &SharedSecrets, pki: &Pki) -> Self {
-        Self { secrets: secrets.clone(), current: Mutex::new(Derivations::new(secrets, pki)) }
-    }
-
-    pub(super) fn bound_to(&self, pki: &Pki) -> Derivations {
+    /// The agents' secrets come first, so that a secret with both roles has the lesser one.
+    pub(super) fn of(&self, secrets: &JoinSecrets) -> Vec<Verifier> {
+        let permanent = (!secrets.agent.is_seed).then_some(&secrets.agent.secret);
+        let accepted = [
+            (TokenRole::Agent, permanent),
+            (TokenRole::Agent, secrets.shared.agent.as_ref()),
+            (TokenRole::Server, secrets.shared.server.as_ref()),
+        ];
+        let ca_hash = &secrets.agent.ca_hash;
         let mut current = self.current.lock();
-        if current.join_token.ca_hash != pki.join_token.ca_hash {
-            *current = Derivations::new(&self.secrets, pki);
+        let mut verifiers = Vec::new();
+        for (role, secret) in accepted {
+            let Some(secret) = secret else { continue };
+            let known = current.iter().find(|it| it.role == role && it.secret == *secret && it.ca_hash == *ca_hash);
+            verifiers.push(known.cloned().unwrap_or_else(|| Verifier::new(role, secret, ca_hash)));
         }
-        current.clone()
+        current.clone_from(&verifiers);
+        verifiers
     }
 }
 
-/// The secrets, bound to one CA.
-#[derive(Clone)]
-pub(super) struct Derivations {
-    /// The permanent agent token when this server started, or switched to that CA.
-    pub join_token: JoinToken,
-    pub server: Option<Derivation>,
-    pub agent: Option<Derivation>,
-    /// The secret part of `join_token`.
-    pub permanent: Derivation,
-}
-
-impl Derivations {
-    fn new(secrets: &SharedSecrets, pki: &Pki) -> Derivations {
-        let derivation = |secret: &String| {
-            let (secret, ca_hash) = (secret.clone(), pki.join_token.ca_hash.clone());
-            let derive = move || BoundSecret::derive(&secret, &ca_hash);
-            async move { utils::spawn_blocking(derive).await.ok() }.boxed().shared()
-        };
-        Derivations {
-            join_token: pki.join_token.clone(),
-            server: secrets.server.as_ref().map(derivation),
-            agent: secrets.agent.as_ref().map(derivation),
-            permanent: derivation(&pki.join_token.secret),
-        }
+impl Verifier {
+    fn new(role: TokenRole, secret: &str, ca_hash: &str) -> Verifier {
+        let (owned_secret, owned_hash) = (secret.to_owned(), ca_hash.to_owned());
+        let derive = move || BoundSecret::derive(&owned_secret, &owned_hash);
+        let derivation = async move { utils::spawn_blocking(derive).await.ok() }.boxed().shared();
+        Verifier { role, derivation, secret: secret.to_owned(), ca_hash: ca_hash.to_owned() }
     }
 }

@@ -6,8 +6,8 @@ use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair}
 
 use crate::{
     request::user::MASTERS,
-    storage::encryption::WrappedKeys,
-    util::data_dir::{ENCRYPTION_KEY, SERVER_TOKEN, SHARED_FILES},
+    storage::encryption::{WrappedKeys, encryption_key_of},
+    util::data_dir::{ENCRYPTION_KEY, SERVER_TOKEN, SHARED_FILES, shared_path},
 };
 
 /// Missing from the archive of a cluster that had no encryption at rest, or no server token.
@@ -20,6 +20,9 @@ pub struct SnapshotKeys {
 }
 
 impl SnapshotKeys {
+    /// The user of [`SnapshotKeys::admin_identity_pem`], as which a restore asks the cluster for its state.
+    pub const RESTORE_USER: &str = "minik8s-restore";
+
     pub fn file(&self, path: &str) -> Option<&[u8]> {
         self.files.iter().find(|(name, _)| *name == path).map(|(_, content)| content.as_slice())
     }
@@ -29,8 +32,8 @@ impl SnapshotKeys {
         SHARED_FILES.into_iter().find(|file| self.file(file).is_none() && !OPTIONAL_FILES.contains(file))
     }
 
-    /// Whether a store is of this snapshot's cluster, judged by the key encryption key, which is never rotated. Returns
-    /// `None` if either has no key.
+    /// Whether this snapshot's key encryption key opens a store. It opens none of another cluster, nor one from the other
+    /// side of a replacement of that key. Returns `None` if either has no key.
     pub fn has_key_of(&self, store: &WrappedKeys) -> Option<bool> {
         store.opens_with(self.file(ENCRYPTION_KEY)?)
     }
@@ -41,7 +44,7 @@ impl SnapshotKeys {
         let ca_key = KeyPair::from_pem(text("tls/ca.key")?).ok()?;
         let issuer = Issuer::from_ca_cert_pem(text("tls/ca.crt")?, ca_key).ok()?;
         let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, "minik8s-restore");
+        params.distinguished_name.push(DnType::CommonName, Self::RESTORE_USER);
         params.distinguished_name.push(DnType::OrganizationName, MASTERS);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok()?;
@@ -53,13 +56,25 @@ impl SnapshotKeys {
     }
 
     pub(super) fn load_existing(data_dir: &Path) -> Result<SnapshotKeys, String> {
-        SnapshotKeys::load_files(data_dir, SHARED_FILES.into_iter().filter(|name| data_dir.join(name).exists()))
+        SnapshotKeys::load_files(data_dir, SHARED_FILES.into_iter().filter(|name| shared_path(data_dir, name).exists()))
+    }
+
+    /// Takes the key that opens `store` from the data directory, whose current key differs around a replacement.
+    pub(super) fn with_key_of(mut self, store: &store::Export, data_dir: &Path) -> SnapshotKeys {
+        let wrapped = WrappedKeys::of(&store.state());
+        if self.has_key_of(&wrapped) == Some(false)
+            && let Ok(Some(key)) = encryption_key_of(data_dir, &wrapped)
+            && let Some((_, content)) = self.files.iter_mut().find(|(name, _)| *name == ENCRYPTION_KEY)
+        {
+            *content = key;
+        }
+        self
     }
 
     fn load_files(data_dir: &Path, names: impl Iterator<Item = &'static str>) -> Result<SnapshotKeys, String> {
         let mut files = Vec::new();
         for name in names {
-            let path = data_dir.join(name);
+            let path = shared_path(data_dir, name);
             files.push((name, fs::read(&path).map_err(|error| format!("read {}: {error}", path.display()))?));
         }
         Ok(SnapshotKeys { files })

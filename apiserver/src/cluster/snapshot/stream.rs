@@ -22,6 +22,7 @@ use tokio::{
 use utils::{memory, spawn_blocking, text::size};
 
 use super::{Snapshot, Snapshots};
+use crate::trust::credentials::refusals::refuse;
 
 /// Each holds about four chunks.
 pub const MAX_STREAMS: usize = 4;
@@ -44,6 +45,7 @@ pub struct SnapshotStream {
 }
 
 impl Snapshots {
+    /// Fails during a rotation of all credentials: the holder of the old keys can derive the token of that time.
     pub async fn stream(&self) -> Result<SnapshotStream, Status> {
         self.stream_within(memory::total_bytes() / REPLACED_MEMORY_DIVISOR).await
     }
@@ -55,6 +57,9 @@ impl Snapshots {
         };
         let failed = |error: String| Status::internal(format!("failed to take a snapshot: {error}"));
         let snapshot = self.take().await.map_err(failed)?;
+        if let Some(trust) = &self.trust {
+            refuse(&trust.pki().state, "hand out a snapshot")?;
+        }
         let summary = snapshot.summary();
         let len = snapshot.encoded_len();
         let limit = limit_replaced(snapshot.store.state(), self.store.clone(), max_replaced_bytes);

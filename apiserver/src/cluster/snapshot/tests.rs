@@ -25,7 +25,7 @@ async fn server() -> (Snapshots, TempDir) {
     let store = Store::in_memory(store::Config::new(dir.path())).await.unwrap();
     write_values(&store, VALUES).await;
     let stream_slots = Arc::new(Semaphore::new(MAX_STREAMS));
-    (Snapshots { data_dir: dir.path().to_owned(), store, stream_slots }, dir)
+    (Snapshots { data_dir: dir.path().to_owned(), store, stream_slots, trust: None }, dir)
 }
 
 async fn write_values(store: &Store, count: usize) {

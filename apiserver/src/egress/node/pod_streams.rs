@@ -2,8 +2,12 @@
 
 use std::sync::Arc;
 
-use api::{meta, well_known::DEFAULT_CONTAINER_ANNOTATION};
+use api::{
+    meta,
+    well_known::{DEFAULT_CONTAINER_ANNOTATION, HELM_CHART_LABEL},
+};
 use axum::body::Body;
+use futures_util::StreamExt;
 use http::{Request, Response, StatusCode, header};
 use http_body_util::BodyExt;
 use hyper::upgrade::OnUpgrade;
@@ -12,10 +16,12 @@ use serde_json::Value;
 
 use super::{KubeletAddress, build_request, error_status, location, send, splice};
 use crate::{
+    authz,
     flowcontrol::RequestUsage,
     request::{negotiation::header_text, query},
     request_context::RequestContext,
     response,
+    trust::key_revocation::KeyRevocation,
 };
 
 const LOG_PARAMETERS: &[&str] =
@@ -38,6 +44,15 @@ const HANDSHAKE_HEADERS: &[&str] = &[
 
 pub async fn log(mut context: RequestContext) -> Result<Response<Body>, Status> {
     let pod = find_pod(&context)?;
+    if meta::label(&pod, HELM_CHART_LABEL).is_some() {
+        let namespace = &context.target.namespace;
+        context.app.storage.read_barrier().await?;
+        if !authz::may_read_secrets(&context.app.authz, &context.identity, namespace).await? {
+            let reason =
+                "the log of a Helm Job can quote values, so it needs the right to read the namespace's Secrets";
+            return Err(authz::needs_secrets(&context.identity, namespace, reason));
+        }
+    }
     if pod["spec"]["nodeName"].as_str().unwrap_or_default().is_empty() {
         // An unscheduled pod has no logs.
         return Ok(response::text(""));
@@ -56,7 +71,8 @@ pub async fn log(mut context: RequestContext) -> Result<Response<Body>, Status> 
         let _usage = &usage;
         frame
     });
-    Ok(response::text(Body::new(body)))
+    let revoked = KeyRevocation::wait(context.parts.extensions.remove());
+    Ok(response::text(Body::from_stream(body.into_data_stream().take_until(revoked))))
 }
 
 /// Serves exec, attach and port-forward: passes the client's upgrade on to the kubelet, then copies bytes both ways.
@@ -83,7 +99,7 @@ pub async fn tunnel(mut context: RequestContext) -> Result<Response<Body>, Statu
     let mut switching = Response::new(Body::empty());
     *switching.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     copy_handshake(response.headers(), switching.headers_mut());
-    splice(client, node, usage);
+    splice(client, node, usage, context.parts.extensions.remove());
     Ok(switching)
 }
 

@@ -29,6 +29,7 @@ use crate::{
         stream_sender::StreamSender,
     },
     storage::{self, predicate::Filter},
+    trust::key_revocation::KeyRevocation,
     util::{self, clock},
     watch_fanout::{CHUNK_BYTES, MAX_BATCHES, WatchSubscriber},
 };
@@ -146,10 +147,12 @@ struct Stream {
     ended: bool,
 }
 
-/// Resolves when the server stops, is partitioned, or the kind's CRD changes, so that the client reconnects.
+/// Resolves when the server stops, is partitioned, a signing key is revoked, or the kind's CRD changes, so that the
+/// client reconnects.
 async fn stopping(app: Arc<App>, kind: Arc<Kind>) {
     let (mut stop, mut partitioned, mut catalog) =
         (app.lifecycle.stop.clone(), app.cluster.partitioned.subscribe(), app.kinds.catalog.subscribe());
+    let revocation = KeyRevocation::new(&app.trust);
     let is_unchanged = |current: &Arc<Catalog>| {
         let served = current.by_plural(&kind.group, &kind.version, &kind.plural);
         served.is_some_and(|served| Arc::ptr_eq(served, &kind))
@@ -158,6 +161,8 @@ async fn stopping(app: Arc<App>, kind: Arc<Kind>) {
     tokio::select! {
         _ = stop.wait_for(|stopping| *stopping) => {}
         _ = partitioned.wait_for(|partitioned| *partitioned) => {}
+        // The watch may have been opened with a token of that key.
+        () = KeyRevocation::wait(Some(revocation)) => {}
         _ = catalog.wait_for(|current| !is_unchanged(current)), if kind.stored_as.is_some() => {}
     }
 }

@@ -18,6 +18,12 @@ pub struct Record {
     /// The primary and older keys that may still be needed, in creation order.
     pub keys: Vec<DataKey>,
     pub phase: Phase,
+    /// The newest key that a former KEK has wrapped.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    exposed: Option<KeyId>,
+    /// The latest rotation of all credentials that has replaced the KEK.
+    #[serde(default, rename = "credentialRotation", skip_serializing_if = "Option::is_none")]
+    pub credential_rotation: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,7 +61,7 @@ impl Record {
     /// The record of a new cluster.
     pub fn first(kek: &Key, material: &KeyMaterial<'_>) -> Self {
         let key = DataKey::wrap(1, kek, material);
-        Self { primary: key.id, keys: vec![key], phase: Phase::Settled }
+        Self { primary: key.id, keys: vec![key], ..Self::default() }
     }
 
     /// Adds a new primary key. Returns `None` during re-encryption or if the record is full.
@@ -68,7 +74,7 @@ impl Record {
         let key = DataKey::wrap(self.primary.checked_add(1)?, kek, material);
         let mut keys = self.keys.clone();
         keys.push(key);
-        Some(Self { primary: self.primary + 1, keys, phase: Phase::Rewriting { resources } })
+        Some(Self { primary: self.primary + 1, keys, phase: Phase::Rewriting { resources }, ..*self })
     }
 
     /// Records that re-encryption finished at `revision`.
@@ -79,7 +85,23 @@ impl Record {
     /// Drops the old keys.
     pub fn retired(&self) -> Self {
         let keys = self.keys.iter().filter(|key| key.id == self.primary).cloned().collect();
-        Self { primary: self.primary, keys, phase: Phase::Settled }
+        Self { keys, phase: Phase::Settled, ..*self }
+    }
+
+    /// Wraps all keys with another KEK, which makes the primary key due for rotation. Returns `None` for the wrong KEK.
+    pub fn rewrapped(&self, from: &Key, to: &Key, mut nonce: impl FnMut() -> [u8; NONCE_LEN]) -> Option<Self> {
+        let mut keys = Vec::new();
+        for old in &self.keys {
+            let key = old.unwrap_bytes(from)?;
+            let material = KeyMaterial { key: &key, nonce: nonce(), created: old.created.clone(), since: old.since };
+            keys.push(DataKey::wrap(old.id, to, &material));
+        }
+        Some(Self { keys, exposed: Some(self.primary), ..self.clone() })
+    }
+
+    /// Whether the holder of a former KEK may know the primary key.
+    pub fn is_primary_exposed(&self) -> bool {
+        self.exposed == Some(self.primary)
     }
 
     /// Whether the record has this key and it is not the primary.
@@ -93,7 +115,7 @@ impl Record {
 
     /// Unwraps all keys. Returns `None` for the wrong KEK.
     pub fn unwrap(&self, kek: &Key) -> Option<BTreeMap<KeyId, Key>> {
-        self.keys.iter().map(|key| Some((key.id, key.unwrap(kek)?))).collect()
+        self.keys.iter().map(|key| Some((key.id, Key::new(&key.unwrap_bytes(kek)?)))).collect()
     }
 }
 
@@ -105,10 +127,9 @@ impl DataKey {
         Self { id, created: material.created.clone(), since: material.since, wrapped }
     }
 
-    fn unwrap(&self, kek: &Key) -> Option<Key> {
+    fn unwrap_bytes(&self, kek: &Key) -> Option<[u8; KEY_LEN]> {
         let wrapped = BASE64_STANDARD.decode(&self.wrapped).ok()?;
-        let key = kek.decrypt(&associated_data(self.id), &wrapped)?;
-        Some(Key::new(key.as_slice().try_into().ok()?))
+        kek.decrypt(&associated_data(self.id), &wrapped)?.try_into().ok()
     }
 }
 
@@ -150,6 +171,20 @@ mod tests {
         assert_eq!((settled.primary, ids(&settled), &settled.phase), (3, vec![3], &Phase::Settled));
         let fourth = settled.rotated(&kek, &material(&[4; KEY_LEN]), secrets()).unwrap();
         assert_eq!(ids(&fourth), [3, 4], "IDs are not reused");
+    }
+
+    #[test]
+    fn new_kek_makes_the_primary_key_due() {
+        let (old, new) = (Key::new(&[8; KEY_LEN]), Key::new(&[9; KEY_LEN]));
+        let first = Record::first(&old, &material(&[1; KEY_LEN]));
+        let second = first.rotated(&old, &material(&[2; KEY_LEN]), Vec::new()).unwrap();
+        assert_eq!(second.rewrapped(&new, &old, || [0; NONCE_LEN]), None);
+        let rewrapped = second.rewrapped(&old, &new, || [0; NONCE_LEN]).unwrap();
+        assert!(rewrapped.unwrap(&old).is_none() && rewrapped.unwrap(&new).is_some());
+        assert_eq!((ids(&rewrapped), &rewrapped.phase), (ids(&second), &second.phase));
+        let settled = rewrapped.rewritten(7).retired();
+        let third = settled.rotated(&new, &material(&[3; KEY_LEN]), Vec::new()).unwrap();
+        assert_eq!([second, rewrapped, settled, third].map(|it| it.is_primary_exposed()), [false, true, true, false]);
     }
 
     #[test]

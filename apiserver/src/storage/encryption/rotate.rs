@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::{
     EncryptedStore, Keyring, Sealed,
-    envelope::{self, Form},
+    envelope::{self, Form, Key},
     key_material,
     key_ring::{MAX_KEYS, Phase},
 };
@@ -52,6 +52,9 @@ pub async fn run(encrypted_store: Arc<EncryptedStore>) {
         else {
             return;
         };
+        if let Err(status) = encrypted_store.settle_kek().await {
+            tracing::warn!(error = status.message, "failed to update the key encryption key's files");
+        }
         let step = match encrypted_store.store.read_barrier().await {
             Ok(()) => encrypted_store.step().await,
             // No leader, which is logged elsewhere. An election wakes this loop.
@@ -87,7 +90,8 @@ impl EncryptedStore {
             let ring = self.keyring(&snapshot)?;
             let key = util::random::bytes();
             let resources = self.resources.iter().cloned().collect();
-            let rotated = ring.record.rotated(self.kek()?, &key_material(&key, snapshot.revision()), resources);
+            let rotated =
+                ring.record.rotated(&Key::new(&ring.kek), &key_material(&key, snapshot.revision()), resources);
             let Some(rotated) = rotated else {
                 let message = format!(
                     "a rotation is in progress, or {MAX_KEYS} keys are waiting to be retired: see `minik8s encryption status`"
@@ -122,7 +126,12 @@ impl EncryptedStore {
         let ring = self.keyring(&self.store.snapshot())?;
         let revision = self.store.snapshot().revision();
         let is_leader = self.store.membership().borrow().is_leader();
+        let is_due = is_leader && ring.record.is_primary_exposed() && ring.record.keys.len() < MAX_KEYS;
         match &ring.record.phase {
+            Phase::Settled | Phase::Retiring { .. } if is_due => {
+                self.rotate().await?;
+                Ok(Wait::NextRotation)
+            }
             // Any server may trigger this, since it may be the only writer.
             Phase::Settled if ring.is_exhausted(revision) => {
                 self.rotate().await?;

@@ -178,3 +178,18 @@ async fn editor_of_the_helm_charts_namespace_cannot_use_its_job() {
     cluster.grant_in("kube-system", "owner", &["create"], &["secrets"]).await;
     assert_allowed(cluster.as_user("owner", "POST", SECRETS, named("values")).await);
 }
+
+#[tokio::test]
+async fn log_of_a_helm_job_needs_the_right_to_read_secrets() {
+    let cluster = start().await;
+    cluster.grant_in("default", "viewer", &["get"], &["pods/log"]).await;
+    let mut helm = pod("helm");
+    helm["metadata"]["labels"] = json!({api::well_known::HELM_CHART_LABEL: "web"});
+    for pod in [helm, pod("app")] {
+        cluster.must_create(PODS, pod).await;
+    }
+    for (user, pod, code) in [("viewer", "app", 200), ("viewer", "helm", 403), ("owner", "helm", 200)] {
+        let response = cluster.as_user(user, "GET", &format!("{PODS}/{pod}/log"), Value::Null).await;
+        assert_eq!(response.code, code, "{user} {pod}");
+    }
+}

@@ -61,7 +61,9 @@ async fn report(console: &Console, method: &Method, uri: &Uri) -> Result<Option<
         ("GET", "/console/snapshots") => snapshots(client, &console.data_dir)?,
         ("GET", "/console/check") => check::cluster_report(client).await?,
         ("POST", "/console/join-command") => {
-            let created = token::create(client, JOIN_TOKEN_TTL, "created in the console").await?;
+            let created =
+                token::create(client, api::cluster_api::TokenRole::Agent, JOIN_TOKEN_TTL, "created in the console")
+                    .await?;
             json!({"command": token::join_command(&created), "id": created.info.id, "expires": created.info.expires})
         }
         _ => return Ok(None),

@@ -30,7 +30,7 @@ export function Snapshots() {
       </Card>
       <Card title="Save one now">
         <div class="stack padded">
-          <p class="muted">A snapshot contains all Secrets and keys. Store it securely, on another machine.</p>
+          <p class="muted">Store it on another machine. A restore needs the server token or the snapshot passphrase.</p>
           <Command text="minik8s snapshot save cluster.snapshot" />
         </div>
       </Card>

@@ -8,6 +8,7 @@ import { diffLines, type Entry, entryLabel, type FieldChange } from "./entries";
 /** One upgrade of a chart should not fill the screen. */
 const FIRST_FIELDS = 4;
 const OPERATIONS = { add: "added", remove: "removed", replace: "changed" };
+const HIDDEN = "hidden without the right to read Secrets.";
 
 export function EntryItem({ entry }: { entry: Entry }) {
   const { time, action, object, user, impersonator, manager, event, fields = [], omittedFields } = entry;
@@ -35,7 +36,7 @@ export function EntryItem({ entry }: { entry: Entry }) {
         )}
         {action === "delete" && object.apiVersion === "v1" && object.kind === "Pod" && <DeletedPodLink pod={object} />}
       </div>
-      {event && <p class="muted">{event.message}</p>}
+      {event && <p class="muted">{event.hidden ? `The message is ${HIDDEN}` : event.message}</p>}
       {shown.map((field, index) => (
         <FieldDiff key={index} field={field} />
       ))}
@@ -53,12 +54,13 @@ export function EntryItem({ entry }: { entry: Entry }) {
 
 function FieldDiff({ field }: { field: FieldChange }) {
   const lines = useMemo(() => diffLines(field), [field]);
+  const reason = field.hidden ? `The value is ${HIDDEN}` : "Secret values are not kept.";
   return (
     <div class="diff">
       <pre>
         <span class="hunk">
           {field.path}
-          {field.redacted && ` was ${OPERATIONS[field.op]}. Secret values are not kept.`}
+          {field.redacted && ` was ${OPERATIONS[field.op]}. ${reason}`}
           {field.truncated && " (excerpt)"}
         </span>
         {lines.map((line, index) => {

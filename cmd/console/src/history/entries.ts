@@ -24,7 +24,7 @@ export interface Entry {
   manager?: string;
   fields?: FieldChange[];
   omittedFields?: number;
-  event?: { type: string; reason: string; message: string; count: number };
+  event?: { type: string; reason: string; message: string; count: number; hidden?: boolean };
 }
 
 export interface FieldChange {
@@ -33,6 +33,7 @@ export interface FieldChange {
   old?: unknown;
   new?: unknown;
   redacted?: boolean;
+  hidden?: boolean;
   truncated?: boolean;
 }
 

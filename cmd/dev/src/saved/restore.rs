@@ -192,6 +192,9 @@ impl Restore {
             data_dir: &self.data_dir,
             now: time::rfc3339(jiff::Timestamp::now().as_second()),
         };
+        for number in 2..=u8::try_from(self.node_dirs.len())? {
+            workers::Worker::new(&self.data_dir, number).create_dirs()?;
+        }
         let mut node_secrets = BTreeMap::new();
         for (name, dir) in manifest.nodes.iter().zip(&self.node_dirs) {
             let agent_dir = Paths::new(dir).agent_dir();

@@ -3,7 +3,10 @@
 use api::{
     cluster_api::backup_status::{BACKUPS, LAST_BACKUP, S3_SNAPSHOTS},
     meta,
-    well_known::{LAST_APPLIED_ANNOTATION, LEGACY_TOKEN_TYPE, MIRROR_POD_ANNOTATION, TRUST_VERSION_ANNOTATION},
+    well_known::{
+        CREDENTIAL_ROTATION_ANNOTATION, LAST_APPLIED_ANNOTATION, LEGACY_TOKEN_TYPE, MIRROR_POD_ANNOTATION,
+        SIGNING_KEY_ANNOTATION, TRUST_VERSION_ANNOTATION,
+    },
 };
 use apiserver::clone::Record;
 
@@ -27,7 +30,11 @@ pub fn scrub(mut record: Record) -> Option<Record> {
         "configmaps" if meta::name(&record.value) == "kube-root-ca.crt" => {
             remove_fields(&mut record.value, "", &["data"]);
         }
-        "namespaces" => meta::unset_annotation(&mut record.value, TRUST_VERSION_ANNOTATION),
+        "namespaces" => {
+            for name in [CREDENTIAL_ROTATION_ANNOTATION, SIGNING_KEY_ANNOTATION, TRUST_VERSION_ANNOTATION] {
+                meta::unset_annotation(&mut record.value, name);
+            }
+        }
         _ => {}
     }
     Some(record)

@@ -33,6 +33,8 @@ pub enum UndoError {
     TooManyFields,
     #[error("the old value of {0} is secret, and was not kept")]
     Redacted(String),
+    #[error("the old value of {0} needs the right to read the namespace's Secrets")]
+    Hidden(String),
     #[error("the old value of {0} was too long to keep")]
     Truncated(String),
 }
@@ -77,6 +79,9 @@ fn operations(entry: &Entry) -> Result<Vec<Value>, UndoError> {
     }
     let mut operations = Vec::new();
     for field in entry.fields.iter().rev() {
+        if field.hidden {
+            return Err(UndoError::Hidden(field.path.clone()));
+        }
         if field.redacted {
             return Err(UndoError::Redacted(field.path.clone()));
         }

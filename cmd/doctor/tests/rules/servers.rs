@@ -48,6 +48,7 @@ fn server_rules() {
         (status(json!({"members": [{"reachable": false}, {"reachable": null}]})), "Warning server-unreachable"),
         (Servers { is_leaderless: true, ..Servers::default() }, "Error quorum-lost"),
         (Servers { connection_error: Some("timed out".into()), ..Servers::default() }, "Error server-unreachable"),
+        (status(json!({"credentialRotation": "ca"})), "Error credential-rotation"),
         (status(json!({"datastore": {}})), ""),
         (status(json!({"datastore": {"alarms": ["NOSPACE"]}})), "Error datastore"),
         (status(json!({"datastore": {"compactionError": "permission denied"}})), "Warning datastore"),

@@ -10,14 +10,14 @@ use std::{
 use client::{Client, DeleteOptions, ListParams, object};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use netdata::dev::{bridge::NodeBridge, netns::Netns};
+use netdata::dev::{bridge::NodeBridge, firewall::Firewall, netns::Netns};
 use node::{
     registration::bootstrap::stored_node_name,
     uninstall::{InstalledNode, Retained},
     volumes::local::VolumeDirectory,
 };
 use reporting::{Context, Reporter, Result, ensure};
-use utils::spawn_blocking;
+use utils::{KeyFile, spawn_blocking};
 
 use super::state::State;
 use crate::volumes;
@@ -27,7 +27,7 @@ pub const NODES_DIR: &str = "nodes";
 
 /// Fails if a cluster of `nodes` nodes would lose volumes.
 pub fn check_surplus(data_dir: &Path, nodes: u8) -> Result<()> {
-    for Worker { number, dir } in list(data_dir)?.into_iter().rev().filter(|worker| worker.number > nodes) {
+    for Worker { number, dir, .. } in list(data_dir)?.into_iter().rev().filter(|worker| worker.number > nodes) {
         let describe = |volume: &VolumeDirectory| match (&volume.record.namespace, &volume.record.claim) {
             (Some(namespace), Some(claim)) => format!("{namespace}/{claim}"),
             _ => volume.path.display().to_string(),
@@ -74,6 +74,15 @@ pub async fn tear_down(data_dir: &Path) -> Result<()> {
     results.into_iter().collect()
 }
 
+/// Like [`tear_down`], for a cluster whose process has ended. A crash also leaves the rules for its API server.
+pub async fn clean_up(data_dir: &Path) -> Result<()> {
+    tear_down(data_dir).await?;
+    match State::load(data_dir) {
+        Ok(Some(state)) if !state.is_isolated => Firewall::remove(&state.id).await.context("remove the firewall rules"),
+        _ => Ok(()),
+    }
+}
+
 /// Lists the data directories of all workers.
 pub fn dirs(data_dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(list(data_dir)?.into_iter().map(|worker| worker.dir).collect())
@@ -93,7 +102,7 @@ pub fn volumes(data_dir: &Path) -> Result<Vec<VolumeDirectory>> {
 
 /// Removes the stopped workers from this machine, with their data. Does nothing if `data_dir` has none.
 pub async fn uninstall(data_dir: &Path, retained: Retained) -> Result<()> {
-    tear_down(data_dir).await?;
+    clean_up(data_dir).await?;
     remove_files(data_dir, retained).await
 }
 
@@ -146,11 +155,19 @@ async fn delete_node(client: &Client, name: &str) -> client::Result<()> {
 pub struct Worker {
     pub number: u8,
     pub dir: PathBuf,
+    /// Its `tls`, a link into that of the cluster.
+    key_dir: KeyFile,
 }
 
 impl Worker {
     pub fn new(data_dir: &Path, number: u8) -> Worker {
-        Worker { number, dir: data_dir.join(NODES_DIR).join(number.to_string()) }
+        let key_dir = KeyFile::new(data_dir, &format!("{NODES_DIR}/{number}/{}", KeyFile::DIR));
+        Worker { number, dir: data_dir.join(NODES_DIR).join(number.to_string()), key_dir }
+    }
+
+    /// Creates its data directory and its key directory, unless they exist.
+    pub fn create_dirs(&self) -> Result<()> {
+        self.key_dir.link_as_dir().with_context(|| format!("create {}", self.key_dir.path().display()))
     }
 
     pub fn netns_path(&self) -> PathBuf {
@@ -182,7 +199,12 @@ impl Worker {
     async fn remove_files(&self, retained: Retained) -> Result<()> {
         let dir = self.dir.clone();
         let removed = spawn_blocking(move || node::uninstall::remove_files(&dir.canonicalize()?, retained)).await?;
-        removed.with_context(|| format!("remove {}", self.dir.display()))
+        removed.with_context(|| format!("remove {}", self.dir.display()))?;
+        let keys = self.key_dir.stored_path();
+        match fs::remove_dir_all(&keys) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.with_context(|| format!("remove {}", keys.display())),
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{release::sha256_file, updater::process::RUNNING_BINARY};
 
 /// The new content of a file.
 pub struct Replacement {
-    pub path: &'static str,
+    pub path: String,
     pub mode: u32,
     pub text: String,
     /// `text` without its secrets.
@@ -25,8 +25,8 @@ pub struct Replacement {
 }
 
 impl Replacement {
-    pub fn new(path: &'static str, mode: u32, text: String) -> Result<Replacement> {
-        Ok(Replacement { path, mode, redacted_text: text.clone(), text, old_text: read(path)? })
+    pub fn new(path: &str, mode: u32, text: String) -> Result<Replacement> {
+        Ok(Replacement { path: path.to_owned(), mode, redacted_text: text.clone(), text, old_text: read(path)? })
     }
 
     pub fn is_changed(&self) -> bool {
@@ -34,14 +34,14 @@ impl Replacement {
     }
 
     pub fn write(&self) -> Result<()> {
-        write(self.path, self.mode, self.text.as_bytes())
+        write(&self.path, self.mode, self.text.as_bytes())
     }
 
     pub fn restore(&self) -> Result<()> {
         match &self.old_text {
             Some(_) if !self.is_changed() => Ok(()),
-            Some(text) => write(self.path, self.mode, text.as_bytes()),
-            None => remove(self.path),
+            Some(text) => write(&self.path, self.mode, text.as_bytes()),
+            None => remove(&self.path),
         }
     }
 }

@@ -16,9 +16,10 @@ use api::{
     meta,
     well_known::CONTROL_PLANE_LABEL,
 };
+use apiserver::Snapshot;
 use backup::{Backup, Location, NewBackup, NewFile, Repository, StoreVersion, Writer};
 use jiff::Timestamp;
-use reporting::{Context, Progress, Reporter, Result};
+use reporting::{Context, Progress, Reporter, Result, one_line};
 use reqwest::Method;
 use serde_json::Value;
 use store::SnapshotSummary;
@@ -30,6 +31,7 @@ use super::{
     destination,
     external::{self, Candidate, RepositoryDir},
     grouping::{self, Plan},
+    keys,
     manifest::{MANIFEST_FILE, Manifest, OBJECTS_FILE, SNAPSHOT_FILE, SavedVolume, VOLUME},
     node_dirs,
     objects::{self, Objects},
@@ -131,7 +133,7 @@ async fn write(cluster: &Cluster, writer: &SharedWriter, target: Target<'_>, rep
     let server = &cluster.admin;
     let Target { repository, location, earlier } = target;
     let progress = reporter.progress("backing up the store", 0);
-    let State { snapshot, objects, mut plan, late_uids } = save_state(cluster, writer).await?;
+    let State { snapshot, credentials, objects, mut plan, late_uids } = save_state(cluster, writer).await?;
     let Objects { file: objects_file, for_plan, unlisted } = objects;
     let status: ClusterStatus = server.request_json(Method::GET, paths::STATUS, "list the servers").await?;
     let server_dirs = server_dirs::find(&status.members, &for_plan, earlier.last());
@@ -188,6 +190,12 @@ async fn write(cluster: &Cluster, writer: &SharedWriter, target: Target<'_>, rep
     let progress = reporter.progress("completing the backup", 0);
     writer.add_file(MANIFEST_FILE, serde_json::to_vec(&manifest)?).await?;
     let backup = writer.commit(manifest.summary()).await?;
+    // They outlast this backup, if it is deleted.
+    let to_write = Arc::clone(repository);
+    let id = backup.cluster.clone();
+    if let Err(error) = spawn_blocking(move || keys::save(&to_write, &id, &credentials)).await? {
+        reporter.warning(format!("cannot save the revocations beside the backup: {}", one_line(&error)));
+    }
     drop(progress);
 
     for denial in &skipped_hooks {
@@ -262,6 +270,7 @@ pub async fn cluster_id(server: &AdminClient) -> Result<String> {
 
 struct State {
     snapshot: NewFile,
+    credentials: Snapshot,
     objects: Objects,
     plan: Plan,
     /// The planned volumes that were provisioned too late even for the last snapshot.
@@ -275,29 +284,32 @@ async fn save_state(cluster: &Cluster, writer: &SharedWriter) -> Result<State> {
     let mut attempts = 0;
     loop {
         let earlier = cluster.list(volumes, "").await?;
-        let snapshot = save_snapshot(&cluster.admin, writer).await?;
+        let (snapshot, credentials) = save_snapshot(&cluster.admin, writer).await?;
         let objects = objects::save(cluster, writer).await?;
         let plan = grouping::plan(&objects.for_plan);
         let late_uids = plan.provisioned_since(&earlier);
         attempts += 1;
         if late_uids.is_empty() || attempts == MAX_SNAPSHOT_ATTEMPTS {
-            return Ok(State { snapshot, objects, plan, late_uids });
+            return Ok(State { snapshot, credentials, objects, plan, late_uids });
         }
         tokio::time::sleep(SNAPSHOT_RETRY_DELAY).await;
     }
 }
 
-async fn save_snapshot(server: &AdminClient, writer: &SharedWriter) -> Result<NewFile> {
+/// Also returns the snapshot's credentials.
+async fn save_snapshot(server: &AdminClient, writer: &SharedWriter) -> Result<(NewFile, Snapshot)> {
     let mut attempts = 0;
     loop {
         let archive = server.download(paths::SNAPSHOT, "take a snapshot", Progress::default()).await?;
         let saved = writer.run(move |writer| {
             let mut file = writer.new_file();
-            let copied = inspect_copy(archive, Appender { writer, file: &mut file });
+            let copied =
+                inspect_copy(archive, Appender { writer, file: &mut file }, |it| Snapshot::read_credentials(it));
             writer.check()?;
-            Ok(copied.map(|(SnapshotSummary { generation, is_copy, revision, .. }, _)| {
+            Ok(copied.map(|(credentials, _)| {
+                let SnapshotSummary { generation, is_copy, revision, .. } = credentials.summary();
                 writer.set_store_version(StoreVersion { generation, is_copy, revision });
-                file
+                (file, credentials)
             }))
         });
         attempts += 1;

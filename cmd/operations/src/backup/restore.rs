@@ -29,7 +29,7 @@ use reporting::{Cause, Error, Reporter, Result, VolumeStep, ensure, one_line};
 
 use self::source::Source;
 pub use self::{namespace::Scope, server::Target};
-use super::{create::cluster_id, manifest::SavedVolume, repository::RepositoryConfig};
+use super::{create::cluster_id, keys, manifest::SavedVolume, repository::RepositoryConfig};
 
 /// A backup by its ID, or else the latest one.
 pub struct Selection {
@@ -52,7 +52,8 @@ pub async fn into_data_dir(backup: Selection, target: Target, reporter: &Reporte
     let restore = move |reporter: &Reporter| {
         let (repository, passphrase) = backup.repository.open_with_passphrase()?;
         let source = Source::open(&repository, backup.id.as_deref(), None, reporter)?;
-        target.restore(&source, &passphrase, reporter)?;
+        let later = keys::read_later(&repository, &source.id, &source.reader, target.mode, reporter)?;
+        target.restore(&source, later, &passphrase, reporter)?;
         Ok(source.id)
     };
     reporter.blocking(restore).await

@@ -4,6 +4,7 @@
 //! server is the leader, also if only one server has the directory.
 
 mod job;
+mod keys;
 pub mod last_backup;
 mod local_times;
 mod plan;
@@ -24,11 +25,13 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 pub use self::job::Job;
+pub(crate) use self::job::on_thread;
 use self::{
     job::LocalServer,
     runner::Runner,
     time_of_day::{DAY_SECONDS, TimeOfDay},
 };
+use super::repository::RepositoryConfig;
 
 #[derive(Clone)]
 pub struct Schedule {
@@ -91,6 +94,13 @@ pub fn spawn(schedules: &[Schedule], server: &apiserver::Server, data_dir: &Path
     for schedule in schedules {
         let client = Client::in_process(server.service(apiserver::Identity::master("system:apiserver")));
         let (events, event_writer) = Recorder::new(client.clone(), None);
+        if let Job::Backup(config) = &schedule.job {
+            let save_keys = keys::run(RepositoryConfig::clone(config), server.snapshots(), client.clone());
+            tasks.spawn(async move {
+                save_keys.await;
+                "the backup of revocations"
+            });
+        }
         let data_dir = data_dir.to_owned();
         let server =
             LocalServer { client, data_dir, kubeconfig: server.kubeconfig_path(), snapshots: server.snapshots() };

@@ -69,6 +69,7 @@ pub async fn rotate(admin: &AdminClient, options: Options, reporter: &Reporter) 
     };
     reporter.info("rotated the CA; earlier kubeconfigs and generated join tokens no longer work");
     reporter.info("get new ones with `minik8s kubeconfig` and `minik8s token`, and take a new snapshot");
+    reporter.info(crate::snapshot::KEEP_NEW_TOKEN);
     reporter.info("secrets set with a server's --token or --agent-token stay valid: change them if they have leaked");
     status.pending.nodes.retain(|node| rotation.request.skip_nodes.contains(node));
     for node in &status.pending.nodes {
@@ -85,17 +86,17 @@ pub fn title(step: Step) -> &'static str {
     }
 }
 
-struct Rotation<'a> {
-    admin: &'a AdminClient,
-    reporter: &'a Reporter,
-    request: RotateRequest,
-    pause_after: Step,
-    timeout: Duration,
+pub(crate) struct Rotation<'a> {
+    pub admin: &'a AdminClient,
+    pub reporter: &'a Reporter,
+    pub request: RotateRequest,
+    pub pause_after: Step,
+    pub timeout: Duration,
 }
 
 impl Rotation<'_> {
     /// Waits until `step` is confirmed, and takes the next one unless the rotation pauses here.
-    async fn complete(&self, step: Step) -> Result<CaStatus> {
+    pub async fn complete(&self, step: Step) -> Result<CaStatus> {
         let is_pausing = step != Step::Done && step >= self.pause_after;
         let mut deadline = pin!(sleep(self.timeout));
         loop {
@@ -151,7 +152,7 @@ impl Rotation<'_> {
     }
 }
 
-fn advice(pending: &Pending, root_ca_failure: Option<&str>) -> String {
+pub(crate) fn advice(pending: &Pending, root_ca_failure: Option<&str>) -> String {
     if !pending.servers.is_empty() {
         "Start or upgrade each server, or remove it with `minik8s remove`".to_owned()
     } else if !pending.nodes.is_empty() {

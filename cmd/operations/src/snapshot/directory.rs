@@ -10,12 +10,16 @@ use apiserver::create_private_dir;
 use reporting::{Context, Result};
 use store::Revision;
 
-use super::{EXTENSION, draft::Draft, passphrase::Passphrase, retention};
+use super::{
+    EXTENSION, Seal,
+    draft::Draft,
+    retention::{self, EXTRA_SUFFIX, Entry},
+};
 
 /// Enough for any revision, so that names sort by it.
 const REVISION_DIGITS: usize = 20;
 /// Of the files that a crash leaves behind: `AtomicFile`'s, and drafts that a data directory may still hold.
-const TEMPORARY_EXTENSIONS: [&str; 2] = ["next", "draft"];
+pub(super) const TEMPORARY_EXTENSIONS: [&str; 2] = ["next", "draft"];
 
 /// Lists all snapshots, by name.
 pub fn list(dir: &Path) -> Result<Vec<PathBuf>> {
@@ -31,23 +35,29 @@ pub fn list_automatic(dir: &Path) -> Result<Vec<(Revision, PathBuf)>> {
 pub fn add(
     dir: &Path,
     label: &str,
-    passphrase: Option<&Passphrase>,
+    seal: &Seal,
     keep: usize,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<PathBuf> {
     create_private_dir(dir)?;
     remove(&list_with_extension(dir, &TEMPORARY_EXTENSIONS)?)?;
-    let draft = Draft::write(dir, passphrase, write).with_context(|| format!("write to {}", dir.display()))?;
+    let draft = Draft::write(dir, seal, write).with_context(|| format!("write to {}", dir.display()))?;
     let revision = draft.summary.revision;
     let file = dir.join(format!("{revision:0REVISION_DIGITS$}-{label}.{EXTENSION}"));
-    draft.publish(&file, passphrase).with_context(|| format!("write {}", file.display()))?;
+    draft.publish(&file).with_context(|| format!("write {}", file.display()))?;
     let mut earlier = list_automatic(dir)?;
     earlier.retain(|(_, path)| *path != file);
-    remove(&retention::expired(earlier, revision, keep))?;
+    let earlier = earlier.into_iter().map(|(revision, path)| (Entry { revision, is_extra: is_extra(&path) }, path));
+    remove(&retention::expired(earlier.collect(), Entry { revision, is_extra: is_extra(&file) }, keep))?;
     Ok(file)
 }
 
-fn revision(file: &Path) -> Option<Revision> {
+/// See [`retention`].
+pub(super) fn is_extra(file: &Path) -> bool {
+    file.file_stem().is_some_and(|stem| stem.to_string_lossy().ends_with(EXTRA_SUFFIX))
+}
+
+pub(super) fn revision(file: &Path) -> Option<Revision> {
     let (digits, _) = file.file_name()?.to_str()?.split_once('-')?;
     digits.parse().ok().filter(|_| digits.len() == REVISION_DIGITS)
 }
@@ -87,14 +97,15 @@ mod tests {
         for file in [&stale, &manual, &temporary] {
             fs::write(file, "").unwrap();
         }
-        let error = add(dir, "new", None, 1, |out| out.write_all(b"nothing")).unwrap_err();
+        let seal = crate::snapshot::tests::seal();
+        let error = add(dir, "new", &seal, 1, |out| out.write_all(b"nothing")).unwrap_err();
         assert!(error.to_string().contains("could not be read back"), "{error:#}");
         assert_eq!(list(dir).unwrap(), [stale, manual.clone()]);
         assert!(!temporary.exists());
 
         let snapshot = crate::snapshot::tests::snapshot(0).await;
-        let saved = add(dir, "new", None, 1, |out| snapshot.write_to(out)).unwrap();
-        assert_eq!(add(dir, "new", None, 1, |out| snapshot.write_to(out)).unwrap(), saved);
+        let saved = add(dir, "new", &seal, 1, |out| snapshot.write_to(out)).unwrap();
+        assert_eq!(add(dir, "new", &seal, 1, |out| snapshot.write_to(out)).unwrap(), saved);
         assert_eq!(list(dir).unwrap(), [saved, manual]);
     }
 }

@@ -11,32 +11,29 @@ use reporting::{Context, Result, one_line};
 use store::SnapshotSummary;
 use utils::AtomicFile;
 
-use super::{decode, encode, passphrase::Passphrase};
+use super::{Seal, encode, read_back};
 use crate::unnamed_file;
 
 /// It has been read back and verified.
 pub struct Draft {
     file: File,
+    seal: Seal,
     pub summary: SnapshotSummary,
 }
 
 impl Draft {
     /// Stores the archive that `write` produces on the file system of `dir`.
-    pub fn write(
-        dir: &Path,
-        passphrase: Option<&Passphrase>,
-        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-    ) -> Result<Draft> {
+    pub fn write(dir: &Path, seal: &Seal, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<Draft> {
         let mut file = unnamed_file::create(dir)?;
-        encode(&file, passphrase, |out| Ok(write(out)?))?;
+        encode(&file, seal, |out| Ok(write(out)?))?;
         file.sync_all()?;
         file.rewind()?;
-        let summary = verify(&file, passphrase)?;
-        Ok(Draft { file, summary })
+        let summary = verify(&file, seal)?;
+        Ok(Draft { file, seal: seal.clone(), summary })
     }
 
     /// Gives it a name in its directory, durably. Also returns its size in bytes.
-    pub fn publish(mut self, path: &Path, passphrase: Option<&Passphrase>) -> Result<(SnapshotSummary, u64)> {
+    pub fn publish(mut self, path: &Path) -> Result<(SnapshotSummary, u64)> {
         if unnamed_file::link(&self.file, path).is_ok() {
             self.file.sync_all()?;
             File::open(unnamed_file::dir_of(path))?.sync_all()?;
@@ -45,7 +42,7 @@ impl Draft {
             AtomicFile::new(path).temp_path(temp_path.clone()).write_with(|copy| {
                 self.copy_to(copy)?;
                 copy.sync_all()?;
-                let verified = verify(&File::open(&temp_path)?, passphrase);
+                let verified = verify(&File::open(&temp_path)?, &self.seal);
                 verified.map(drop).map_err(|error| io::Error::other(one_line(&error)))
             })?;
         }
@@ -61,8 +58,8 @@ impl Draft {
     }
 }
 
-fn verify(file: &File, passphrase: Option<&Passphrase>) -> Result<SnapshotSummary> {
-    decode(file, passphrase, |archive| Snapshot::inspect(archive)).context("the snapshot could not be read back")
+fn verify(file: &File, seal: &Seal) -> Result<SnapshotSummary> {
+    read_back(file, seal, |archive| Snapshot::inspect(archive)).context("the snapshot could not be read back")
 }
 
 #[cfg(test)]
@@ -70,7 +67,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::snapshot::tests::snapshot;
+    use crate::snapshot::tests::{seal, snapshot};
 
     #[tokio::test]
     async fn copy_replaces_a_file_only_if_it_is_intact() {
@@ -79,14 +76,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("taken");
         fs::write(&path, "old").unwrap();
-        let draft = || Draft::write(dir.path(), None, |out| out.write_all(&archive)).unwrap();
+        let seal = seal();
+        let draft = || Draft::write(dir.path(), &seal, |out| out.write_all(&archive)).unwrap();
 
         let damaged = draft();
         damaged.file.set_len(archive.len() as u64 / 2).unwrap();
-        assert!(damaged.publish(&path, None).is_err());
+        assert!(damaged.publish(&path).is_err());
         assert_eq!(fs::read(&path).unwrap(), b"old");
 
-        draft().publish(&path, None).unwrap();
-        assert_eq!(fs::read(&path).unwrap(), archive);
+        draft().publish(&path).unwrap();
+        assert!(verify(&File::open(&path).unwrap(), &seal).is_ok());
     }
 }

@@ -10,12 +10,13 @@ use input::passphrase::{MIN_BYTES, first_line, to_utf8};
 use reporting::{Context, Result, bail, ensure};
 use utils::text::size;
 
-pub(super) use self::cipher::{Decryptor, Encryptor, MAGIC};
+pub use self::cipher::Seal;
+pub(super) use self::cipher::{Encryptor, MAGIC, Sealed};
 
 /// Far more than a line of text, or a key file of random bytes.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Passphrase {
     bytes: Vec<u8>,
     /// A stored snapshot may be encrypted with the file's byte order mark and encoding as part of the passphrase. These
@@ -52,6 +53,19 @@ impl Passphrase {
         Ok(passphrase)
     }
 
+    pub fn of_bytes(bytes: &[u8]) -> Passphrase {
+        Passphrase { bytes: bytes.to_vec(), raw_forms: Vec::new() }
+    }
+
+    /// The part of a server token that encrypts snapshots, which all of its copies share.
+    pub fn of_token(token: &str) -> Passphrase {
+        Passphrase::of_bytes(apiserver::snapshot_passphrase(token).as_bytes())
+    }
+
+    pub(super) fn raw_forms(&self) -> &[Vec<u8>] {
+        &self.raw_forms
+    }
+
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -72,7 +86,7 @@ impl Passphrase {
         }
     }
 
-    fn parse(content: &[u8]) -> Passphrase {
+    pub(super) fn parse(content: &[u8]) -> Passphrase {
         let utf8 = to_utf8(content).unwrap_or_else(|| content.to_vec());
         let bytes = input::passphrase::parse(content);
         // Build the raw forms from the file as it is, and from its first line as Windows tools would save it: UTF-8
@@ -102,10 +116,6 @@ mod tests {
         cipher::tests::{open, seal},
         *,
     };
-
-    pub fn raw_passphrase(bytes: &[u8]) -> Passphrase {
-        Passphrase { bytes: bytes.to_vec(), raw_forms: Vec::new() }
-    }
 
     fn utf16(text: &str) -> Vec<u8> {
         text.encode_utf16().flat_map(u16::to_le_bytes).collect()
@@ -138,9 +148,9 @@ mod tests {
             (with_bom.as_bytes().to_vec(), "\u{feff}correct horse".as_bytes().to_vec()),
             (utf16(with_bom), utf16("\u{feff}correct horse\r")),
         ] {
-            let sealed = seal(&raw_passphrase(&encrypted_with), b"the cluster");
+            let sealed = seal(&[Passphrase::of_bytes(&encrypted_with)], b"the cluster");
             for content in [&file[..], b"correct horse\n"] {
-                assert_eq!(open(&Passphrase::parse(content), &sealed).expect("opened"), b"the cluster");
+                assert_eq!(open(&Passphrase::parse(content), sealed.as_slice()).expect("opened"), b"the cluster");
             }
         }
     }

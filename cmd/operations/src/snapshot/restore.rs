@@ -1,29 +1,35 @@
 //! Restores a snapshot into an empty data directory, or in place of a stopped server's store. Everything blocks.
 //!
 //! - `guard`, `probe`: whether the cluster still runs
-//! - `keys`: the keys and tokens
+//! - `keys`: the keys and tokens; `siblings`: the newer snapshots, whose revocations are carried over
 //!
 //! Invariant: the store is committed last, so that an interrupted restore can be repeated.
 
 mod guard;
 pub mod keys;
 pub mod probe;
+mod siblings;
 
 use std::{collections::BTreeMap, path::Path};
 
-use apiserver::{Snapshot, WrappedKeys};
+use apiserver::{
+    Snapshot, WrappedKeys,
+    carry_over::{self, CarriedOver},
+    credential_records,
+};
 use cluster_settings::offline::{self, Restored};
 use machine::rollback::Rollback;
-use reporting::{Context, Error, Reporter, Result, ensure};
+use reporting::{Context, Error, Reporter, Result, ensure, one_line};
 use store::{ClosedStore, Lineage, Revision, SnapshotSummary, StagedStore};
 use tokio::runtime::Handle;
 use utils::text::count;
 
+pub use self::siblings::Siblings;
 use self::{
     keys::{CA, Comparison},
     probe::Probe,
 };
-use super::{passphrase::Passphrase, store_version};
+use super::{keep_token_notice, passphrase::Passphrase, store_version};
 
 /// What a restore may change in a data directory.
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,8 +38,27 @@ pub struct RestoreMode {
     pub in_place: bool,
     /// Writes only the keys and tokens that are missing.
     pub keys_only: bool,
-    /// Goes on although the cluster has a leader, or cannot be identified.
+    /// Goes on although the cluster has a leader or cannot be identified, or its later revocations cannot be read.
     pub force: bool,
+}
+
+impl RestoreMode {
+    /// Whether no other source has the later revocations. An existing data directory has its own.
+    fn needs_later_revocations(self) -> bool {
+        !self.in_place && !self.keys_only && !self.force
+    }
+
+    /// Fails or warns, because a source of later revocations cannot be read.
+    pub fn skip_revocations(self, subject: &str, error: &Error, reporter: &Reporter) -> Result<()> {
+        let problem = format!("cannot look for later revocations in {subject}: {}", one_line(error));
+        ensure!(
+            !self.needs_later_revocations(),
+            "refusing to restore: {problem}. To restore anyway, add --force, and afterwards repeat any revocation or \
+             `minik8s rotate-credentials` since then"
+        );
+        reporter.warning(problem);
+        Ok(())
+    }
 }
 
 /// A restore that has passed all checks, and has taken the disk space for its store. Dropping it changes nothing.
@@ -43,6 +68,7 @@ pub struct Restore<'a> {
     mode: RestoreMode,
     lineage: Lineage,
     keys: Comparison,
+    carried: CarriedOver,
     /// The record of the cluster's settings. Older snapshots have none.
     settings: Option<Vec<u8>>,
     /// Dropped before `rollback`, which does not remove a lock that is held.
@@ -52,9 +78,11 @@ pub struct Restore<'a> {
 
 impl<'a> Restore<'a> {
     /// Call it on one of the runtime's blocking threads. It calls `read` once the replaced store has left the memory.
+    /// `read_others` returns the [credentials](Snapshot::credentials) of snapshots that may be newer.
     pub fn prepare(
         data_dir: &'a Path,
         read: impl FnOnce() -> Result<Snapshot>,
+        read_others: impl FnOnce(&Snapshot) -> Result<Vec<Snapshot>>,
         mode: RestoreMode,
         reporter: &Reporter,
     ) -> Result<Restore<'a>> {
@@ -67,18 +95,32 @@ impl<'a> Restore<'a> {
         let store = lock_store(data_dir)?;
         // Another restore may have finished in the meantime.
         check_target(data_dir, mode)?;
-        let replaced = store.state().ok().map(|state| (WrappedKeys::of(&state), state.members()));
-        let (replaced_keys, replaced_members) = replaced.unzip();
+        let replaced = store.export().ok().map(|export| (credential_records(&export), export.state().members()));
+        let (replaced, replaced_members) = replaced.unzip();
         let store = store.unload();
 
-        let snapshot = read()?;
+        let mut snapshot = read()?;
         let contents = snapshot.summary();
+        let opens_store = replaced.as_ref().and_then(|it| snapshot.keys.has_key_of(&WrappedKeys::of(&it.state())));
+        Comparison::of(data_dir, &snapshot.keys)?.check(data_dir, opens_store)?;
+
+        let mut others = read_others(&snapshot)?;
+        others.retain(|other| other.is_of_same_cluster(&snapshot));
+        if let Some(replaced) = &replaced {
+            // A later generation that this server has never joined may be a copy that could not reach its original.
+            let generation = replaced.summary().generation.max(contents.generation);
+            others.retain(|other| other.summary().generation <= generation);
+        }
+        // The cluster may still run with the snapshot's CA, or with a later one.
+        let probe = Probe::new(data_dir).with_snapshot(&snapshot.keys);
+        let carried =
+            carry_over::apply(&mut snapshot, data_dir, replaced, &others).context("carry over the revocations")?;
+        let probe = if carried.has_newer_ca { probe.with_snapshot(&snapshot.keys) } else { probe };
+        let probe = probe.with_unverified();
         let keys = Comparison::of(data_dir, &snapshot.keys)?;
-        keys.check(data_dir, replaced_keys.and_then(|replaced| snapshot.keys.has_key_of(&replaced)))?;
 
         let all_members = replaced_members.into_iter().chain([snapshot.store.state().members()]);
         let members = Vec::from_iter(all_members.flat_map(BTreeMap::into_values).filter(|it| !it.removed));
-        let probe = Probe::new(data_dir).with_snapshot(&snapshot.keys).with_unverified();
         let lineage = Handle::current().block_on(guard::check_cluster_is_down(&probe, &members, mode, reporter))?;
         if lineage == Lineage::Successor {
             announce_loss(contents.revision, reporter);
@@ -86,7 +128,7 @@ impl<'a> Restore<'a> {
         let settings = snapshot.settings_record();
         let store = reporter.during("restoring the store", || store.stage(snapshot.store, lineage));
         let store = store.context("restore the store")?;
-        Ok(Restore { contents, data_dir, mode, lineage, keys, settings, store, rollback })
+        Ok(Restore { contents, data_dir, mode, lineage, keys, carried, settings, store, rollback })
     }
 
     /// Says what the restored server is started with.
@@ -100,6 +142,7 @@ impl<'a> Restore<'a> {
 
     /// `passphrase` is that of the snapshot or repository. It opens those among the cluster's settings.
     pub fn commit(mut self, passphrase: Option<&Passphrase>, reporter: &Reporter) -> Result<()> {
+        self.carried.write()?;
         self.keys.write_missing(self.data_dir)?;
         if let Some(record) = &self.settings {
             let (passphrase, is_copy) = (passphrase.map(Passphrase::bytes), self.lineage == Lineage::Copy);
@@ -114,6 +157,7 @@ impl<'a> Restore<'a> {
             self.contents.revision,
             count(self.contents.keys, "record")
         ));
+        report_carried_over(&self.carried, self.data_dir, reporter);
         if let Some(replaced) = replaced {
             reporter.info(format!(
                 "the replaced store is kept in {}: to go back to it, pass it to `minik8s snapshot restore --in-place`",
@@ -178,6 +222,28 @@ pub fn announce_loss(revision: Revision, reporter: &Reporter) {
     reporter.warning(format!("this discards all changes to the cluster after revision {revision}"));
 }
 
+fn report_carried_over(carried: &CarriedOver, data_dir: &Path, reporter: &Reporter) {
+    let revoked = [(carried.revoked_certificates, "certificate"), (carried.revoked_signing_keys, "signing key")];
+    let revoked =
+        Vec::from_iter(revoked.into_iter().filter(|(number, _)| *number > 0).map(|(number, noun)| count(number, noun)));
+    if !revoked.is_empty() {
+        reporter.info(format!("carried over the later revocation of {}", revoked.join(" and ")));
+    }
+    if carried.has_rotated_credentials {
+        reporter.info(
+            "carried over a later rotation of all credentials: the restored bootstrap tokens and \
+             CertificateSigningRequests are deleted",
+        );
+    } else if carried.has_newer_ca {
+        reporter.info("carried over the later CA");
+    }
+    if carried.has_new_join_tokens {
+        reporter
+            .info("the join tokens are new, and no earlier one works: `minik8s token` prints one once the server runs");
+        reporter.info(format!("after the first start, {}", keep_token_notice(data_dir)));
+    }
+}
+
 fn check_target(data_dir: &Path, mode: RestoreMode) -> Result<()> {
     let store_dir = data_dir.join("store");
     let has_store = store::has_files(&store_dir);
@@ -215,6 +281,7 @@ mod tests {
                 Restore::prepare(
                     &data_dir,
                     || Ok(snapshot.clone()),
+                    |_| Ok(Vec::new()),
                     RestoreMode { in_place, ..RestoreMode::default() },
                     &Reporter::to_log(),
                 )

@@ -1,20 +1,37 @@
 //! Decides which automatic snapshots expire. Pure.
+//!
+//! An extra snapshot follows a change of the cluster's credentials. It lasts until the next snapshot and displaces no
+//! regular one, so a burst of changes does not shorten the history.
 
 use store::Revision;
 
-/// Returns the snapshots to delete so that `keep` remain, including the one just saved, which is not among `earlier`.
+/// Ends the name of an extra snapshot, before the extension.
+pub const EXTRA_SUFFIX: &str = "-credentials";
+
+#[derive(Clone, Copy)]
+pub struct Entry {
+    pub revision: Revision,
+    pub is_extra: bool,
+}
+
+/// Returns the snapshots to delete so that `keep` regular ones remain. The one just saved is not among `earlier`.
 ///
 /// Revisions give the order, because the clock may be wrong. Those beyond `saved` are of a store that has been replaced
 /// since, so they are the oldest.
-pub fn expired<T>(mut earlier: Vec<(Revision, T)>, saved: Revision, keep: usize) -> Vec<T> {
-    earlier.sort_by_key(|(revision, _)| (*revision <= saved, *revision));
-    earlier.truncate((earlier.len() + 1).saturating_sub(keep));
-    earlier.into_iter().map(|(_, snapshot)| snapshot).collect()
+pub fn expired<T>(earlier: Vec<(Entry, T)>, saved: Entry, keep: usize) -> Vec<T> {
+    let (extra, mut regular): (Vec<_>, Vec<_>) = earlier.into_iter().partition(|(entry, _)| entry.is_extra);
+    regular.sort_by_key(|(entry, _)| (entry.revision <= saved.revision, entry.revision));
+    regular.truncate((regular.len() + usize::from(!saved.is_extra)).saturating_sub(keep));
+    regular.into_iter().chain(extra).map(|(_, snapshot)| snapshot).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn regular(revision: Revision) -> Entry {
+        Entry { revision, is_extra: false }
+    }
 
     #[test]
     fn snapshots_of_a_replaced_store_expire_first() {
@@ -25,8 +42,16 @@ mod tests {
             (vec![1, 80, 90], 2, vec![80]),
             (vec![1, 2, 90], 2, vec![90]),
         ] {
-            let earlier = earlier.into_iter().map(|revision| (revision, revision)).collect();
-            assert_eq!(expired(earlier, saved, 3), expected);
+            let earlier = earlier.into_iter().map(|revision| (regular(revision), revision)).collect();
+            assert_eq!(expired(earlier, regular(saved), 3), expected);
         }
+    }
+
+    #[test]
+    fn extra_snapshot_displaces_only_the_previous_extra_one() {
+        let extra = |revision| Entry { revision, is_extra: true };
+        let earlier = vec![(regular(1), 1), (regular(2), 2), (extra(3), 3)];
+        assert_eq!(expired(earlier.clone(), extra(4), 2), [3]);
+        assert_eq!(expired(earlier, regular(4), 2), [1, 3]);
     }
 }

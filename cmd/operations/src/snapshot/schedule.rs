@@ -1,17 +1,20 @@
 //! A server's scheduled snapshots, in its data directory.
+//!
+//! An extra one follows a change of the credentials, so that the newest snapshot has every revocation.
 
 use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use apiserver::Snapshots;
+use apiserver::{SealFormat, Snapshots};
 use jiff::Timestamp;
 use reporting::{Error, Result};
 use store::Revision;
+use tokio::time::{Instant, sleep};
 use utils::spawn_blocking;
 
-use super::{TIME_FORMAT, directory, passphrase::Passphrase};
+use super::{Secret, TIME_FORMAT, directory, retention::EXTRA_SUFFIX};
 use crate::attempts::Attempts;
 
 /// Delay after a scheduled snapshot fails.
@@ -20,19 +23,20 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 const FIRST_DELAY: Duration = Duration::from_secs(300);
 /// With a short interval, the first snapshot comes after this fraction of it.
 const FIRST_DELAY_DIVISOR: u32 = 10;
+/// How often the credentials are compared, and how long a change must be the last.
+const SETTLE_INTERVAL: Duration = Duration::from_secs(5);
+/// Keeps continuous changes from delaying their snapshot for more than a minute.
+const MAX_SETTLE_INTERVALS: u32 = 12;
 
 /// The settings for scheduled snapshots.
 #[derive(Debug, Clone)]
 pub struct Schedule {
     pub interval: Duration,
     pub keep: usize,
-    /// `None` leaves snapshots unencrypted.
-    pub passphrase: Option<Passphrase>,
 }
 
 /// Takes scheduled snapshots for as long as the server runs. A restart does not reset the interval.
-pub async fn run_schedule(snapshots: Snapshots, data_dir: PathBuf, schedule: Schedule) {
-    let dir = dir(&data_dir);
+pub async fn run_schedule(snapshots: Snapshots, data_dir: PathBuf, schedule: Schedule, secret: Secret) {
     let attempts = attempts(&data_dir);
     let mut delay = time_until_due(age_of_newest(&data_dir, snapshots.revision()), schedule.interval);
     let backoff = attempts.remaining_delay(schedule.interval);
@@ -40,15 +44,43 @@ pub async fn run_schedule(snapshots: Snapshots, data_dir: PathBuf, schedule: Sch
         delay = delay.max(backoff);
         tracing::warn!("failed to take a snapshot: the server stopped during it; retrying in {} s", delay.as_secs());
     }
+    // The revision that the newest snapshot has at least.
+    let mut covered = newest_revision(&data_dir, snapshots.revision());
+    // After a failure or a crash, only the delay counts.
+    let mut is_waiting_to_retry = !backoff.is_zero();
     loop {
-        tokio::time::sleep(delay).await;
-        delay = match take(&snapshots, dir.clone(), schedule.clone(), attempts.clone()).await {
-            Ok(()) => schedule.interval,
+        let began = Instant::now();
+        let is_extra = tokio::select! {
+            () = sleep(delay) => false,
+            () = credentials_changed(&snapshots, covered), if !is_waiting_to_retry => true,
+        };
+        let revision = snapshots.revision();
+        let taken = take(&snapshots, &data_dir, &secret, schedule.keep, is_extra, attempts.clone()).await;
+        is_waiting_to_retry = taken.is_err();
+        match taken {
+            Ok(()) => {
+                covered = revision;
+                delay = if is_extra { delay.saturating_sub(began.elapsed()) } else { schedule.interval };
+            }
             Err(error) => {
                 tracing::error!("failed to take a snapshot; retrying in {} s: {error:#}", RETRY_INTERVAL.as_secs());
-                RETRY_INTERVAL
+                delay = RETRY_INTERVAL;
             }
-        };
+        }
+    }
+}
+
+/// Returns once the credentials have changed after `revision`, and the changes have paused.
+pub(crate) async fn credentials_changed(snapshots: &Snapshots, revision: Revision) {
+    while snapshots.credentials_revision() <= revision {
+        sleep(SETTLE_INTERVAL).await;
+    }
+    for _ in 0..MAX_SETTLE_INTERVALS {
+        let latest = snapshots.credentials_revision();
+        sleep(SETTLE_INTERVAL).await;
+        if snapshots.credentials_revision() == latest {
+            return;
+        }
     }
 }
 
@@ -72,24 +104,46 @@ pub fn dir(data_dir: &Path) -> PathBuf {
     data_dir.join("snapshots")
 }
 
-async fn take(snapshots: &Snapshots, dir: PathBuf, schedule: Schedule, attempts: Attempts) -> Result<()> {
+async fn take(
+    snapshots: &Snapshots,
+    data_dir: &Path,
+    secret: &Secret,
+    keep: usize,
+    is_extra: bool,
+    attempts: Attempts,
+) -> Result<()> {
     let attempt = spawn_blocking(move || attempts.begin()).await??;
     let snapshot = snapshots.take().await.map_err(Error::message);
-    let time = Timestamp::now().strftime(TIME_FORMAT).to_string();
-    spawn_blocking(move || {
-        let Schedule { passphrase, keep, .. } = schedule;
+    let label = format!("{}{}", Timestamp::now().strftime(TIME_FORMAT), if is_extra { EXTRA_SUFFIX } else { "" });
+    let (data_dir, secret) = (data_dir.to_owned(), secret.clone());
+    spawn_blocking(move || -> Result<()> {
+        let is_first = scheduled_files(&data_dir).is_ok_and(|files| files.is_empty());
         let added = snapshot.and_then(|snapshot| {
-            directory::add(&dir, &time, passphrase.as_ref(), keep, move |out| snapshot.write_to(out))
+            let seal = secret.seal(&data_dir, SealFormat::Any)?;
+            directory::add(&dir(&data_dir), &label, &seal, keep, move |out| snapshot.write_to(out))
         });
         attempt.finish(added.is_ok());
-        added.map(drop)
+        added?;
+        if is_first {
+            tracing::info!("this server's first snapshot is {}", secret.kind().notice(&data_dir));
+        }
+        Ok(())
     })
     .await?
 }
 
-/// Returns `None` if this store has no snapshot, or if its newest is dated in the future.
+/// Without a snapshot, returns `current`: the first one has its own delay.
+fn newest_revision(data_dir: &Path, current: Revision) -> Revision {
+    let revisions =
+        directory::list_automatic(&dir(data_dir)).unwrap_or_default().into_iter().map(|(revision, _)| revision);
+    revisions.filter(|revision| *revision <= current).max().unwrap_or(current)
+}
+
+/// Returns `None` if this store has no regular snapshot, or if its newest is dated in the future.
 fn age_of_newest(data_dir: &Path, current: Revision) -> Option<Duration> {
-    newest_scheduled(data_dir, current)?.metadata().ok()?.modified().ok()?.elapsed().ok()
+    let files = directory::list_automatic(&dir(data_dir)).ok()?;
+    let (_, newest) = files.into_iter().rfind(|(revision, file)| *revision <= current && !directory::is_extra(file))?;
+    newest.metadata().ok()?.modified().ok()?.elapsed().ok()
 }
 
 fn time_until_due(age_of_newest: Option<Duration>, interval: Duration) -> Duration {

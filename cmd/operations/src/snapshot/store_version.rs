@@ -7,14 +7,14 @@ mod record;
 
 use std::path::{Path, PathBuf};
 
-use apiserver::{DATA_FORMAT, Snapshot};
+use apiserver::{DATA_FORMAT, SealFormat, Snapshot};
 use machine::{data_dir::store_dir, version::VERSION};
 use reporting::{Context, Error, Reporter, Result, bail};
 use store::{Export, Store, external::Datastore};
 use utils::text::escape;
 
 use self::record::Record;
-use super::{directory, passphrase::Passphrase};
+use super::{Secret, directory};
 
 /// Apart from the scheduled snapshots, whose retention would soon delete these.
 const SNAPSHOT_DIR: &str = "snapshots/pre-upgrade";
@@ -30,7 +30,7 @@ pub struct Options {
     /// Whether the command has `--skip-upgrade-snapshot`.
     pub has_skip_flag: bool,
     pub skips_snapshot: bool,
-    pub passphrase: Option<Passphrase>,
+    pub secret: Secret,
 }
 
 /// Makes an existing store ready for this build. Call it before the store is opened.
@@ -52,7 +52,7 @@ pub async fn prepare(
     let version = previous.as_ref().map_or(UNKNOWN_VERSION, |record| &record.version);
     let saved = Snapshot::of_existing_files(data_dir, export)
         .map_err(Error::message)
-        .and_then(|snapshot| save(data_dir, snapshot, version, options.passphrase.as_ref()));
+        .and_then(|snapshot| save(data_dir, snapshot, version, &options.secret));
     let alternative = if options.has_skip_flag {
         "start without a way back with `minik8s server --skip-upgrade-snapshot`"
     } else {
@@ -67,6 +67,8 @@ pub async fn prepare(
     let release =
         if previous.is_some() { format!("minik8s {}", escape(version)) } else { "the previous release".into() };
     reporter.info(format!("snapshot for rolling back to {release}: {}", file.display()));
+    let kind = options.secret.kind();
+    reporter.info(format!("it is {}; {}", kind.notice(data_dir), kind.rollback_hint(data_dir)));
     Record::of_this_build().write(&store_dir)
 }
 
@@ -131,9 +133,15 @@ async fn export(config: store::Config, datastore: Option<&Datastore>) -> Result<
     Ok(exported)
 }
 
-fn save(data_dir: &Path, snapshot: Snapshot, version: &str, passphrase: Option<&Passphrase>) -> Result<PathBuf> {
+fn save(data_dir: &Path, snapshot: Snapshot, version: &str, secret: &Secret) -> Result<PathBuf> {
+    // The earliest releases have neither members nor that token. It stays out of the archive, which they must be able
+    // to read. In any other store, a new one would hide that the cluster's is lost.
+    if snapshot.store.state().members().is_empty() {
+        apiserver::ensure_server_token(data_dir)?;
+    }
+    let seal = secret.seal(data_dir, SealFormat::SingleSecret)?;
     let dir = data_dir.join(SNAPSHOT_DIR);
-    directory::add(&dir, &label(version), passphrase, MAX_SNAPSHOTS, move |out| snapshot.write_to(out))
+    directory::add(&dir, &label(version), &seal, MAX_SNAPSHOTS, move |out| snapshot.write_to(out))
 }
 
 /// Has no time in it, so that an interrupted attempt and its repetition write the same file.

@@ -19,6 +19,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::AsyncReadExt;
 
 use super::{plan::View, snapshot::Destination, source::Binary};
+use crate::snapshot::secret::SecretKind;
 
 /// For small requests, so that a server that hangs is soon left for another.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,11 +75,11 @@ impl Connection {
         }
     }
 
-    /// Returns the name of the file.
-    pub async fn save_snapshot(&self, destination: &Destination) -> Result<PathBuf> {
+    /// Returns the name of the file, and what it is encrypted with.
+    pub async fn save_snapshot(&self, destination: &Destination) -> Result<(PathBuf, SecretKind)> {
         let save = || async {
             let progress = self.reporter.progress("downloading the snapshot", 0);
-            let download = self.client.download(paths::SNAPSHOT, "take a snapshot", progress).await?;
+            let download = destination.download(&self.client, progress).await?;
             let destination = destination.clone();
             self.reporter.blocking(move |_| destination.save(download)).await.map_err(|error| match error.kind() {
                 Cause::Io(cause) if cause.kind() == io::ErrorKind::ConnectionAborted => error.into_temporary(),

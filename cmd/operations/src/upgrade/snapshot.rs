@@ -6,11 +6,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use admin_client::Download;
-use apiserver::create_private_dir;
-use reporting::{Context, Result, ensure};
+use admin_client::AdminClient;
+use apiserver::{SealFormat, create_private_dir};
+use reporting::{Context, Progress, Result, ensure};
 
-use crate::snapshot::{self, EXTENSION, TIME_FORMAT, directory, passphrase::Passphrase};
+use crate::snapshot::{
+    self, EXTENSION, Seal, TIME_FORMAT, directory,
+    download::{self, Sealing},
+    passphrase::Passphrase,
+    secret::SecretKind,
+};
 
 pub const SNAPSHOT_DIR: &str = "snapshots/upgrade";
 /// Apart, so that dry runs do not displace the snapshot that a rollback needs.
@@ -29,12 +34,15 @@ pub struct Destination {
     /// In the data directory of the server whose own kubeconfig the command uses.
     dir: Option<PathBuf>,
     passphrase: Option<Passphrase>,
+    /// See [`Sealing::with_configured_file`].
+    configured_file: Option<PathBuf>,
 }
 
 impl Destination {
     pub fn new(
         file: Option<PathBuf>,
         passphrase_file: Option<&Path>,
+        configured_file: Option<PathBuf>,
         data_dir: Option<&Path>,
         is_dry_run: bool,
     ) -> Result<Destination> {
@@ -48,27 +56,35 @@ impl Destination {
             file,
             dir: data_dir.map(|data_dir| data_dir.join(dir)),
             passphrase: passphrase_file.map(Passphrase::read).transpose()?,
+            configured_file,
         })
     }
 
-    /// Blocks.
-    pub(super) fn save(&self, mut download: Download) -> Result<PathBuf> {
-        let saved = self.write(|out| io::copy(&mut download, out).map(drop));
-        saved.context("cannot save the snapshot, so nothing was changed (see --snapshot)")
+    pub(super) async fn download(&self, admin: &AdminClient, progress: Progress) -> Result<Sealing> {
+        let sealing = download::start(admin, self.passphrase.clone(), SealFormat::SingleSecret, progress).await?;
+        Ok(sealing.with_configured_file(self.configured_file.clone()))
     }
 
-    fn write(&self, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<PathBuf> {
+    /// Blocks.
+    pub(super) fn save(&self, sealing: Sealing) -> Result<(PathBuf, SecretKind)> {
+        let kind = sealing.kind();
+        let saved = sealing
+            .split()
+            .and_then(|(seal, mut archive)| self.write(&seal, |out| io::copy(&mut archive, out).map(drop)));
+        Ok((saved.context("cannot save the snapshot, so nothing was changed (see --snapshot)")?, kind))
+    }
+
+    fn write(&self, seal: &Seal, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Result<PathBuf> {
         let time = jiff::Timestamp::now().strftime(TIME_FORMAT).to_string();
-        let passphrase = self.passphrase.as_ref();
         if let (None, Some(dir)) = (&self.file, &self.dir) {
             create_private_dir(dir)?;
             // Two commands would delete each other's temporary files.
             let lock = File::open(dir).with_context(|| format!("open {}", dir.display()))?;
             lock.lock().with_context(|| format!("lock {}", dir.display()))?;
-            return directory::add(dir, &time, passphrase, MAX_SNAPSHOTS, write);
+            return directory::add(dir, &time, seal, MAX_SNAPSHOTS, write);
         }
         let file = self.file.clone().unwrap_or_else(|| format!("minik8s-upgrade-{time}.{EXTENSION}").into());
-        snapshot::save(&file, passphrase, write)?;
+        snapshot::save(&file, seal, write)?;
         Ok(file)
     }
 }

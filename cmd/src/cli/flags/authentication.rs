@@ -7,7 +7,7 @@ use clap::{Args, builder::NonEmptyStringValueParser};
 
 use super::values::boolean;
 
-const SIGNING_ALGORITHMS: [&str; 8] = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384"];
+const SIGNING_ALGORITHMS: [&str; 9] = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512"];
 
 #[derive(Args, Clone, Debug)]
 pub struct Authentication {
@@ -59,7 +59,7 @@ struct Oidc {
     /// Claim that ID tokens must have, with its value. Repeat the flag for each claim.
     #[arg(long, env = "MINIK8S_OIDC_REQUIRED_CLAIM", value_name = "CLAIM=VALUE", value_parser = required_claim)]
     oidc_required_claim: Vec<(String, String)>,
-    /// Algorithms that may sign ID tokens: RS256, RS384, RS512, PS256, PS384, PS512, ES256 or ES384.
+    /// Algorithms that may sign ID tokens: RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 or ES512.
     #[arg(long, env = "MINIK8S_OIDC_SIGNING_ALGS", value_name = "NAME", value_delimiter = ',')]
     #[arg(default_value = "RS256", value_parser = signing_algorithm)]
     oidc_signing_algs: Vec<String>,

@@ -1,4 +1,4 @@
-//! The flags of `minik8s certificate`.
+//! The flags of `minik8s certificate` and `minik8s rotate-credentials`.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -60,6 +60,29 @@ pub struct RotateCa {
     /// Cancel a rotation whose new CA has signed nothing yet.
     #[arg(long, conflicts_with_all = ["until", "skip_node", "ignore_pods"])]
     pub abort: bool,
+    /// How long to wait for all servers and nodes to confirm each step.
+    #[arg(long, default_value = "2m", value_name = "TIME", value_parser = duration)]
+    pub timeout: Duration,
+    #[command(flatten)]
+    pub output: ChangeOutput,
+}
+
+#[derive(Args, Debug)]
+pub struct RotateCredentials {
+    #[command(flatten)]
+    pub server: RunningServer,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    pub yes: bool,
+    /// Only check the machines, and print the steps and what is left to you.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not wait for this node. It will need a new join token. Repeatable.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub skip_node: Vec<String>,
+    /// Continue although running pods may not know the new CA.
+    #[arg(long)]
+    pub ignore_pods: bool,
     /// How long to wait for all servers and nodes to confirm each step.
     #[arg(long, default_value = "2m", value_name = "TIME", value_parser = duration)]
     pub timeout: Duration,

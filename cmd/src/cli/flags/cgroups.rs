@@ -1,17 +1,18 @@
 //! Flags for the cgroups of pods.
 
 use clap::Args;
-use runtime::{CgroupSettings, SwapBehavior};
+use runtime::{CgroupSettings, PidLimit, SwapBehavior};
 
 /// The kernel rejects a larger limit.
 const MAX_PIDS: i64 = 1 << 22;
 
 #[derive(Args, Clone, Debug)]
 pub struct Cgroups {
-    /// Maximum number of processes and threads in each pod, or -1 for no limit.
-    #[arg(long, env = "MINIK8S_POD_MAX_PIDS", value_name = "N", default_value_t = -1, allow_negative_numbers = true)]
+    /// Maximum number of processes and threads in each pod, or -1 for no limit. The default is a quarter of those
+    /// of all pods.
+    #[arg(long, env = "MINIK8S_POD_MAX_PIDS", value_name = "N", allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i64).range(-1..=MAX_PIDS))]
-    pub pod_max_pids: i64,
+    pub pod_max_pids: Option<i64>,
     /// Whether containers may swap: NoSwap, or LimitedSwap for Burstable pods on cgroup v2.
     #[arg(long, env = "MINIK8S_SWAP_BEHAVIOR", value_name = "BEHAVIOR", default_value = "NoSwap")]
     #[arg(value_parser = swap_behavior)]
@@ -20,8 +21,12 @@ pub struct Cgroups {
 
 impl Cgroups {
     pub fn settings(&self) -> CgroupSettings {
-        // The kubelet also takes 0 for no limit.
-        let pod_max_pids = Some(self.pod_max_pids).filter(|limit| *limit > 0);
+        let pod_max_pids = match self.pod_max_pids {
+            None => PidLimit::ShareOfNode,
+            // The kubelet also takes 0 for no limit.
+            Some(..=0) => PidLimit::Unlimited,
+            Some(limit) => PidLimit::Fixed(limit),
+        };
         CgroupSettings { pod_max_pids, swap_behavior: self.swap_behavior }
     }
 }
@@ -53,10 +58,11 @@ mod tests {
 
     #[test]
     fn parses_cgroup_flags() {
-        for line in ["", "--pod-max-pids -1", "--pod-max-pids 0 --swap-behavior NoSwap"] {
-            assert_eq!(parse(line), Ok(CgroupSettings::default()), "{line}");
+        assert_eq!(parse(""), Ok(CgroupSettings::default()));
+        for line in ["--pod-max-pids -1", "--pod-max-pids 0 --swap-behavior NoSwap"] {
+            assert_eq!(parse(line).map(|it| it.pod_max_pids), Ok(PidLimit::Unlimited), "{line}");
         }
-        let expected = CgroupSettings { pod_max_pids: Some(100), swap_behavior: SwapBehavior::LimitedSwap };
+        let expected = CgroupSettings { pod_max_pids: PidLimit::Fixed(100), swap_behavior: SwapBehavior::LimitedSwap };
         assert_eq!(parse("--pod-max-pids 100 --swap-behavior LimitedSwap"), Ok(expected));
         for (flag, value) in
             [("--pod-max-pids", "-2"), ("--pod-max-pids", "4194305"), ("--swap-behavior", "UnlimitedSwap")]

@@ -28,6 +28,7 @@ pub struct Dev {
     #[arg(long, env = "MINIK8S_LABEL", value_name = "KEY=VALUE@NODE", value_delimiter = ',')]
     pub label: Vec<NodeLabel>,
     /// Serve a port of a node at localhost, or at an address of this machine, such as 8080:80 or 0.0.0.0:5353:53/udp@2.
+    /// Only such an address opens the port to other machines.
     /// The default is the first node. Mapping 80 or 443 chooses the port of the ingress. Can be repeated.
     #[arg(long, env = "MINIK8S_DEV_PORT", value_name = "[ADDRESS:]HOST_PORT:PORT[/udp][@NODE]", value_delimiter = ',')]
     pub port: Vec<PortRequest>,
@@ -51,7 +52,7 @@ pub struct Dev {
     /// Port of the image registry at localhost. Defaults to the port of the last start, or a free one from 5001 on.
     #[arg(long, env = "MINIK8S_REGISTRY_PORT", value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
     pub registry_port: Option<u16>,
-    /// Do not run the image registry, to which every user of this machine can push.
+    /// Do not run the image registry at localhost, which admits only you and root.
     #[arg(long, env = "MINIK8S_NO_REGISTRY")]
     pub no_registry: bool,
     /// Do not serve Ingresses and LoadBalancer Services at localhost.
@@ -79,8 +80,8 @@ pub struct Dev {
     /// Leave pods running on exit. The next start adopts them.
     #[arg(long)]
     pub keep: bool,
-    /// Address and port for the API server to listen on. A rootless cluster or a clone accepts only 127.0.0.1, and
-    /// defaults to a free port there.
+    /// Address and port of the API server. Other machines reach it only if you give this flag, with another address
+    /// than 127.0.0.1. A rootless cluster or a clone accepts only 127.0.0.1, and defaults to a free port there.
     #[arg(long, env = "MINIK8S_BIND", default_value = "0.0.0.0:6443", value_name = "ADDRESS:PORT")]
     pub bind: SocketAddr,
     // Must precede `node`, which takes its values out of the matches.

@@ -15,7 +15,7 @@ use operations::{
         schedule::{Job, Schedule},
     },
     s3::S3Settings,
-    snapshot::{passphrase::Passphrase, s3::Destination},
+    snapshot::{Secret, keep_token_notice, s3::Destination},
 };
 use reporting::one_line;
 
@@ -179,11 +179,11 @@ impl Schedules {
         let destination = Destination {
             path: path.context("--etcd-s3-bucket or --etcd-s3-folder")?,
             settings: self.snapshot_settings()?,
-            passphrase: server.snapshot_passphrase_file.as_deref().map(Passphrase::read).transpose()?,
+            secret: server.snapshot_secret()?,
         };
         destination.storage()?;
-        if destination.passphrase.is_none() {
-            tracing::warn!("snapshots in S3 contain the cluster's keys: encrypt them with --snapshot-passphrase-file");
+        if matches!(destination.secret, Secret::ServerToken) {
+            tracing::warn!("snapshots go to S3, so {}", keep_token_notice(&server.data.data_dir));
         }
         let keep = Retention::last(self.etcd_s3_retention.unwrap_or(server.snapshot_keep) as usize);
         Ok(Some(Schedule::new(Job::S3Snapshot(Box::new(destination)), server.snapshot_interval, keep)))

@@ -9,7 +9,11 @@ use std::{
 use anyhow::Context;
 use apiserver::DefaultTolerationSeconds;
 use clap::{Args, Subcommand};
+use cluster_settings::table::SNAPSHOT_PASSPHRASE;
+use machine::key_dir::GIVEN_TOKEN_FILES;
+use operations::snapshot::{Secret, passphrase::Passphrase};
 use scheduler::profile::Profiles;
+use utils::KeyFile;
 
 use super::{
     Controllers, DataDir, EtcdListen, LocalCluster, Networks, Node,
@@ -38,6 +42,13 @@ fn read_token(file_flag: &str, file: Option<&Path>, token_flag: Option<String>) 
         // `--token "$(cat FILE)"` includes the file's byte order mark and carriage return.
         return Ok(token_flag.map(|token| input::first_line(&token).to_owned()));
     };
+    let is_of_install = GIVEN_TOKEN_FILES.iter().any(|name| path.ends_with(Path::new(KeyFile::DIR).join(name)));
+    anyhow::ensure!(
+        !is_of_install || path.try_exists().unwrap_or(true),
+        "{file_flag} {} is missing, and no snapshot has it: run `minik8s install {} TOKEN` again",
+        path.display(),
+        file_flag.trim_end_matches("-file")
+    );
     let text = input::read(path).with_context(|| format!("{file_flag} {}", path.display()))?;
     let token = input::first_line(&text);
     anyhow::ensure!(!token.is_empty(), "{file_flag} {}: the file contains no token", path.display());
@@ -128,7 +139,7 @@ pub struct Server {
     /// Interval between automatic snapshots in <data-dir>/snapshots, such as 12h or 1h30m. 0 disables them.
     #[arg(long, env = "MINIK8S_SNAPSHOT_INTERVAL", default_value = "12h", value_name = "TIME", value_parser = duration)]
     pub snapshot_interval: Duration,
-    /// Encrypt automatic snapshots with the passphrase on the first line of this file.
+    /// Encrypt snapshots with the passphrase on the first line of this file, and not with the server token.
     #[arg(long, env = "MINIK8S_SNAPSHOT_PASSPHRASE_FILE", value_name = "FILE")]
     pub snapshot_passphrase_file: Option<PathBuf>,
     /// Number of automatic snapshots to keep.
@@ -176,6 +187,17 @@ pub struct Server {
     pub node: Node,
     #[command(flatten)]
     pub config: ConfigFile,
+}
+
+impl Server {
+    /// Reads what the cluster's snapshots are encrypted with.
+    pub fn snapshot_secret(&self) -> anyhow::Result<Secret> {
+        Ok(match &self.snapshot_passphrase_file {
+            Some(file) => Secret::Passphrase(Passphrase::read(file)?),
+            None if self.cluster.is_inherited(SNAPSHOT_PASSPHRASE) => Secret::MissingPassphrase,
+            None => Secret::ServerToken,
+        })
+    }
 }
 
 impl Server {

@@ -10,7 +10,7 @@ use super::{ChangeOutput, LocalCluster, Output, PassphraseFile, RunningServer, r
 
 #[derive(Subcommand, Debug)]
 pub enum SnapshotAction {
-    /// Save a snapshot from a running server to a file. It contains all Secrets and keys, so store it securely.
+    /// Save a snapshot from a running server to a file, encrypted with the snapshot passphrase or the server token.
     Save {
         #[command(flatten)]
         server: RunningServer,
@@ -28,7 +28,7 @@ pub enum SnapshotAction {
         #[command(flatten)]
         cluster: LocalCluster,
         #[command(flatten)]
-        secret: PassphraseFile,
+        secret: SnapshotSecret,
         #[command(flatten)]
         s3: S3Args,
         /// List the snapshots below s3://BUCKET/PATH instead, without verifying them.
@@ -44,7 +44,7 @@ pub enum SnapshotAction {
         #[command(flatten)]
         cluster: LocalCluster,
         #[command(flatten)]
-        secret: PassphraseFile,
+        secret: SnapshotSecret,
         #[command(flatten)]
         s3: S3Args,
         /// Snapshot file, s3://BUCKET/PATH/FILE or store.before-TIME directory to restore, or - for standard input.
@@ -52,6 +52,19 @@ pub enum SnapshotAction {
         #[command(flatten)]
         output: ChangeOutput,
     },
+}
+
+// What opens a snapshot that no token or passphrase on this machine opens.
+#[derive(Args, Debug)]
+pub struct SnapshotSecret {
+    #[command(flatten)]
+    pub passphrase: PassphraseFile,
+    /// Server token or shared secret that the cluster had when the snapshot was saved. Prefer --token-file.
+    #[arg(long, value_name = "TOKEN")]
+    pub token: Option<String>,
+    /// File with that token, such as a copy of a server's server-token.
+    #[arg(long, value_name = "FILE")]
+    pub token_file: Option<PathBuf>,
 }
 
 // What `snapshot restore` and `backup restore` may change in a data directory.
@@ -63,7 +76,8 @@ pub struct RestoreMode {
     /// Restore only the keys and tokens that the server has lost, and leave its store as it is.
     #[arg(long, conflicts_with = "in_place")]
     pub keys_only: bool,
-    /// Restore even if the cluster's other servers have a leader, or if --keys-only cannot identify the cluster.
+    /// Restore even if the other servers have a leader, later revocations cannot be read, or --keys-only cannot
+    /// identify the cluster.
     #[arg(long)]
     pub force: bool,
 }

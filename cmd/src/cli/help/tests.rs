@@ -52,7 +52,8 @@ fn every_command_follows_the_conventions() {
         });
         assert_ne!(
             has_json,
-            command.has_subcommands() && path != "settings" || WITHOUT_JSON.split(", ").any(|it| it == path),
+            command.has_subcommands() && !["settings", "kubeconfig"].contains(&path.as_str())
+                || WITHOUT_JSON.split(", ").any(|it| it == path),
             "{path}: -o json"
         );
         assert_eq!(command.find_subcommand("ls").is_some(), command.find_subcommand("list").is_some(), "{path}");
@@ -126,5 +127,15 @@ fn objects_can_be_one_word_or_two() {
     }
     for line in ["doctor deploy", "doctor deploy/web api", "drain a b", "logs web nginx", "volume move a b --to c"] {
         assert_eq!(parse_line(line).unwrap_err().exit_code(), 2, "{line}");
+    }
+}
+
+#[test]
+fn users_flags_never_select_the_admin_kubeconfig() {
+    for flags in ["--role edit", "-n shop", "-A", "--ttl 1h", "--user ann --merge", "--user ann -n shop -A"] {
+        assert_eq!(parse_line(&format!("kubeconfig {flags}")).unwrap_err().exit_code(), 2, "{flags}");
+    }
+    for flags in ["", "--merge --use -o json", "--user ann -n a,b -n c -o json", "ls ann", "revoke ann"] {
+        assert!(parse_line(&format!("kubeconfig {flags}")).is_ok(), "{flags}");
     }
 }

@@ -270,8 +270,8 @@ impl Cluster<'_> {
         std::path::absolute(path).ok()
     }
 
-    /// `default` is the address of the file's tool. Root's cluster does not take it: pods cannot reach localhost.
-    fn set_api_listener(&mut self, address_field: &Field, port_field: &Field, default: IpAddr) -> Result<(), Problem> {
+    /// Without an address, the API server is for this machine alone, although k3d's listens at all addresses.
+    fn set_api_listener(&mut self, address_field: &Field, port_field: &Field) -> Result<(), Problem> {
         let address: Option<IpAddr> = address_field.parse("expected an IP address")?;
         // kind takes 0 and -1, and k3d "random", for any port.
         let is_any = port_field.text()?.is_none_or(|text| ["0", "-1", "random"].contains(&text.as_str()));
@@ -285,28 +285,17 @@ impl Cluster<'_> {
                 self.ignore(address_field, "the API server of a rootless cluster or a clone listens only at localhost");
             }
             Ipv4Addr::LOCALHOST.into()
-        } else if nodes > 1 && address.is_some_and(|address| !address.is_unspecified()) {
-            return Err(address_field.problem(
-                "as root and with several nodes, the API server listens at all addresses of the machine: run this \
-                 without sudo, or accept that with --bind 0.0.0.0:PORT",
-            ));
-        } else if let Some(address) = address {
-            if address.is_loopback() {
-                let message = format!(
-                    "the API server listens only at {address}, where the pods of root's cluster cannot reach it: run \
-                     this without sudo, or expose it at all addresses with --bind 0.0.0.0:PORT"
-                );
-                self.note(address_field, &message);
+        } else if let Some(address) = address.filter(|address| !address.is_loopback()) {
+            if nodes > 1 && !address.is_unspecified() {
+                return Err(address_field.problem(
+                    "with several nodes, the API server serves this machine alone or all its addresses: use 127.0.0.1 \
+                     or 0.0.0.0",
+                ));
             }
             self.extras.api_address = port.is_none().then_some(address);
             address
         } else {
-            if default.is_loopback() {
-                let message = "the API server is exposed at all addresses of the machine, not only at localhost as in \
-                               kind, because the cluster runs as root. Without sudo, it is not";
-                self.note(address_field, message);
-            }
-            Ipv4Addr::UNSPECIFIED.into()
+            Ipv4Addr::LOCALHOST.into()
         };
         if let Some(port) = port {
             self.set("bind", &SocketAddr::new(address, port).to_string(), port_field);

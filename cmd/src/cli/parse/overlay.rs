@@ -293,7 +293,7 @@ impl Given {
         if paths == Paths::Copy && !self.leaves_registries_to_node(values) {
             settings.merge(Setting::new(REGISTRIES, dir.join(REGISTRIES), ORIGIN, Source::Cluster));
         }
-        // Without its passphrase, a snapshot would be written in clear.
+        // Without its passphrase, the server cannot encrypt a snapshot.
         if values.contains_key(SNAPSHOT_PASSPHRASE) && settings.get(SNAPSHOT_PASSPHRASE).is_none() {
             for (name, text) in [("snapshot-interval", "0"), ("skip-upgrade-snapshot", "true")] {
                 settings.remove(name);
@@ -425,5 +425,6 @@ mod tests {
         write_copy(dir.path(), "", texts(&[(SNAPSHOT_PASSPHRASE, "fingerprint"), ("snapshot-interval", "1h")]));
         let flags = parse_in(dir.path(), "");
         assert!(flags.snapshot_interval.is_zero() && flags.skip_upgrade_snapshot);
+        assert!(matches!(flags.snapshot_secret(), Ok(operations::snapshot::Secret::MissingPassphrase)));
     }
 }

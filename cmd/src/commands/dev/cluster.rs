@@ -31,7 +31,7 @@ use machine::{
     },
     rollback::Rollback,
 };
-use netdata::dev::{bridge::NodeBridge, localhost, network::Network};
+use netdata::dev::{bridge::NodeBridge, firewall::Firewall, localhost, network::Network};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::console::{self, DevConsole};
@@ -54,6 +54,8 @@ pub struct Cluster {
     pub state: State,
     /// `None` for a single node.
     pub bridge: Option<NodeBridge>,
+    /// `None` for an isolated cluster, which other machines cannot reach.
+    pub firewall: Option<Firewall>,
     pub host: HostNetwork,
     pub worker_args: Vec<OsString>,
     pub labels: Vec<NodeLabel>,
@@ -69,6 +71,23 @@ pub struct Cluster {
 impl Cluster {
     /// Runs the cluster until it is stopped or must restart. Reports to `parent` when it is ready.
     pub async fn run(
+        &self,
+        shutdown: Pin<&mut impl Future<Output = Result<()>>>,
+        rollback: &mut Rollback,
+        parent: &mut Option<Parent>,
+    ) -> Result<StopReason> {
+        let running = Box::pin(self.run_server(shutdown, rollback, parent));
+        let Some(firewall) = &self.firewall else { return running.await };
+        firewall.ensure().await.context("close the cluster to other machines")?;
+        let stop_reason = tokio::select! {
+            stop_reason = running => stop_reason,
+            never = firewall.maintain() => match never {},
+        };
+        let removed = Firewall::remove(&firewall.id).await.context("remove the firewall rules");
+        stop_reason.and_then(|stop_reason| removed.map(|()| stop_reason))
+    }
+
+    async fn run_server(
         &self,
         shutdown: Pin<&mut impl Future<Output = Result<()>>>,
         rollback: &mut Rollback,

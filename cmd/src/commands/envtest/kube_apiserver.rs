@@ -128,6 +128,7 @@ fn config(mut flags: Flags, storage: &Storage, controllers: Controllers) -> Resu
         profiles: Default::default(),
         disabled: Default::default(),
         snapshots: None,
+        snapshot_secret: Default::default(),
         datastore: None,
         schedules: Vec::new(),
         is_development: true,

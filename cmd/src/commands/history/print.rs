@@ -13,6 +13,7 @@ use utils::text::{count, escape};
 
 /// The unchanged lines to show around a change in a value of several lines.
 const CONTEXT_LINES: usize = 2;
+const HIDDEN: &str = "hidden without the right to read Secrets";
 
 /// Puts the changes of settings between the entries, by their times.
 pub fn timeline(entries: &[Entry], changes: &[Change], now: i64) -> String {
@@ -55,7 +56,8 @@ fn headline(entry: &Entry) -> String {
     let object = if namespace.is_empty() { format!("{kind} {name}") } else { format!("{kind} {namespace}/{name}") };
     if let Some(event) = &entry.event {
         let repeats = if event.count > 1 { format!(" (x{})", event.count) } else { String::new() };
-        return format!("{object} {} {}{repeats}: {}", event.r#type, event.reason, event.message.trim_end());
+        let message = if event.hidden { format!("(the message is {HIDDEN})") } else { event.message.clone() };
+        return format!("{object} {} {}{repeats}: {}", event.r#type, event.reason, message.trim_end());
     }
     let mut author = doctor::author(entry);
     if !entry.manager.is_empty() && !entry.automatic {
@@ -76,7 +78,8 @@ fn field(change: &FieldChange) -> Vec<String> {
             FieldOp::Remove => "removed",
             FieldOp::Replace => "changed",
         };
-        return vec![format!("{path} ({verb}; the value is not kept)")];
+        let reason = if change.hidden { HIDDEN } else { "not kept" };
+        return vec![format!("{path} ({verb}; the value is {reason})")];
     }
     let mut lines = vec![if change.truncated { format!("{path} (shortened)") } else { path.clone() }];
     let has_lines = |value: &Value| value.as_str().is_some_and(|text| text.trim_end().contains('\n'));
@@ -114,6 +117,7 @@ mod tests {
             {"path": "data.MODE", "old": "fast", "new": "fast\n"},
             {"path": "data.file", "old": "a\nb\nc\nd\n", "new": "a\nb\nc\ne\n"},
             {"path": "data.key", "op": "add", "redacted": true},
+            {"path": "data.old", "op": "remove", "redacted": true, "hidden": true},
         ]);
         let event = json!({"type": "Warning", "reason": "Bad", "message": "a\n\u{1b}[2J", "count": 2});
         let entries = json!([
@@ -137,6 +141,7 @@ mod tests {
             "      - d",
             "      + e",
             "    data.key (added; the value is not kept)",
+            "    data.old (removed; the value is hidden without the right to read Secrets)",
             "1970-01-01T00:00:30Z    60s ago  Settings changed by ann, and taken back: it locks ann out",
             "    oidc-client-id: (default) -> web",
             r"1970-01-01T00:01:00Z    30s ago  ConfigMap shop/web Warning Bad (x2): a\n\u{1b}[2J",

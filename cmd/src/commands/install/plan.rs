@@ -17,12 +17,17 @@ use machine::{
         record::{ENVIRONMENT_FILE, Installation, LOCAL_BINARY, PACKAGED_BINARY, Role},
         service::{self, Service},
     },
+    key_dir,
     paths::DEFAULT_CONFIG,
     rollback::has_joined,
 };
 use netdata::podnet::wireguard::lacks_key;
+use utils::KeyFile;
 
-use super::config_file::{self, Setting};
+use super::{
+    config_file::{self, Setting},
+    token_files,
+};
 use crate::{
     cli::{
         flags::{self, Command},
@@ -51,7 +56,8 @@ pub struct Plan {
     pub kubeconfig_warning: Option<String>,
     /// Whether this sets up a new server. The service refuses any other data directory without a store.
     pub allows_first_start: bool,
-    pub creates_data_dir: bool,
+    /// The missing directories that a first start or a token file needs, the innermost first.
+    pub new_dirs: Vec<PathBuf>,
     pub runs_node: bool,
     /// The `--join` URLs of an agent.
     pub servers: Vec<String>,
@@ -67,7 +73,7 @@ impl Plan {
         );
         let previous = Installation::load()?;
         let (role, args) = select_role(&flags.args, previous.as_ref())?;
-        let (config, command) = configure(role, args, previous.is_none())?;
+        let Configuration { config, token_files, command } = configure(role, args, previous.is_none())?;
         let ignored_files = k3s_files::ignored_by(&command);
         let kubeconfig_warning = match &command {
             Command::Server(server) => server.kubeconfig.write_kubeconfig.as_deref().and_then(kubeconfig_flag::warning),
@@ -94,7 +100,13 @@ impl Plan {
         let is_new_dir = previous.as_ref().is_none_or(|previous| previous.data_dir != data_dir);
         // A dry run may lack the permission to look.
         let allows_first_start = role == Role::Server && is_new_dir && !flags.dry_run && !has_server(&data_dir)?;
-        let creates_data_dir = allows_first_start && !data_dir.exists();
+        let innermost_dir = if token_files.is_empty() {
+            allows_first_start.then(|| data_dir.clone())
+        } else {
+            Some(data_dir.join(KeyFile::DIR))
+        };
+        let ancestors = innermost_dir.iter().flat_map(|dir| dir.ancestors());
+        let new_dirs = ancestors.take_while(|dir| !dir.exists()).map(Path::to_owned).collect();
         let dirs = required_dirs(&data_dir, storage_dir);
         let record = Installation {
             role,
@@ -103,11 +115,11 @@ impl Plan {
             is_packaged: own_binary == Path::new(PACKAGED_BINARY),
             kubeconfigs: previous.as_ref().map(|previous| previous.kubeconfigs.clone()).unwrap_or_default(),
         };
-        let files: Vec<Replacement> =
-            [Some(config), environment_file()?, Some(service_file(&record, &dirs)?)].into_iter().flatten().collect();
+        let mut files = token_files;
+        files.extend([Some(config), environment_file()?, Some(service_file(&record, &dirs)?)].into_iter().flatten());
         let copies_binary = !record.is_packaged && !files::is_own_binary(Path::new(LOCAL_BINARY));
         let status = service.status();
-        let changed_file = files.iter().find(|file| file.is_changed()).map(|file| file.path);
+        let changed_file = files.iter().find(|file| file.is_changed()).map(|file| file.path.as_str());
         let running = match copies_binary.then_some(LOCAL_BINARY).or(changed_file) {
             _ if status.pid.is_none() => Running::Stopped,
             Some(path) => Running::Outdated(format!("{path} changes")),
@@ -125,7 +137,7 @@ impl Plan {
             given_names: parse::service::given_names(role.command(), args),
             kubeconfig_warning,
             allows_first_start,
-            creates_data_dir,
+            new_dirs,
             runs_node,
             servers,
             ignored_files,
@@ -162,8 +174,14 @@ fn select_role<'a>(args: &'a [OsString], previous: Option<&Installation>) -> Res
     Ok((role, args))
 }
 
-/// Returns the new config file, and the flags that the service will read from it and its drop-ins.
-fn configure(role: Role, args: &[OsString], is_first: bool) -> Result<(Replacement, Command)> {
+struct Configuration {
+    config: Replacement,
+    token_files: Vec<Replacement>,
+    /// The flags that the service will read, with the new tokens in place of their files.
+    command: Command,
+}
+
+fn configure(role: Role, args: &[OsString], is_first: bool) -> Result<Configuration> {
     let mut settings = parse::explicit_settings(role.command(), args, Path::new(DEFAULT_CONFIG))?;
     let path_flags = parse::service::path_flags(role.command());
     for (key, values) in &mut settings {
@@ -186,18 +204,26 @@ fn configure(role: Role, args: &[OsString], is_first: bool) -> Result<(Replaceme
         let command = parse::parse_config(role.command(), Path::new(DEFAULT_CONFIG), &text)?;
         Ok((text, command))
     };
-    let (mut text, mut command) = with(&settings)?;
+    let (text, mut command) = with(&settings)?;
     if let Command::Server(server) = &command {
         let data_dir = &server.data.data_dir;
         // A server writes its kubeconfig when it starts. A directory that was only restored has none.
         let ran_without_node = data_dir.join("kubeconfig.yaml").exists() && !data_dir.join("agent").exists();
         if is_first && !config_file::has_any_key(&text, &["node", "disable-agent"]) {
             settings.push(("node".to_owned(), vec![(server.is_node || !ran_without_node).to_string()]));
-            (text, command) = with(&settings)?;
+            (_, command) = with(&settings)?;
         }
     }
+    let data_dir = match &command {
+        Command::Server(server) => &server.data.data_dir,
+        Command::Agent(agent) => &agent.data.data_dir,
+        _ => bail!("only a server or an agent can be installed"),
+    };
+    let token_files = token_files::extract(&mut settings, &old_text, &Path::new("/").join(data_dir));
+    let text = config_file::update(&old_text, &settings).context(DEFAULT_CONFIG)?;
     let redacted_text = config_file::redact(&text).context(DEFAULT_CONFIG)?;
-    Ok((Replacement { redacted_text, ..Replacement::new(DEFAULT_CONFIG, 0o600, text)? }, command))
+    let config = Replacement { redacted_text, ..Replacement::new(DEFAULT_CONFIG, 0o600, text)? };
+    Ok(Configuration { config, token_files, command })
 }
 
 /// What `install` needs to know of the service's flags.
@@ -241,6 +267,7 @@ fn validate(command: Command) -> Result<Daemon> {
     // The service resolves a relative path from the root directory.
     let data_dir = Path::new("/").join(data_dir);
     reject_k3s_data_dir(&data_dir)?;
+    key_dir::check(&data_dir)?;
     ensure!(
         !State::load(&data_dir).is_ok_and(|state| state.is_some_and(|state| state.is_disposable)),
         "{} holds a development cluster: delete it with `minik8s dev rm`",

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use machine::data_dir::store_dir;
-use operations::snapshot::store_version;
+use operations::snapshot::{keep_token_notice, store_version};
 
 use crate::cli::{output::outln, terminal::terminal};
 
@@ -35,6 +35,9 @@ pub fn run(data_dir: &Path, force: bool) -> Result<()> {
     } else {
         terminal().record_change();
         outln!("generated them: start this server, and take a snapshot. All servers need the same keys and tokens");
+        if missing.contains(&"server-token") {
+            outln!("{}", keep_token_notice(data_dir));
+        }
     }
     Ok(())
 }

@@ -93,7 +93,10 @@ impl KubeconfigCopy {
 
     fn ensure_replaceable(&self) -> Result<()> {
         let is_replaceable = fs::symlink_metadata(&self.path).ok().is_none_or(|existing| existing.is_file());
-        ensure!(is_replaceable, "it exists and is not a regular file");
+        // The flag may name the server's own file, to give it a mode or a group.
+        let own = utils::KeyFile::new(self.path.parent().unwrap_or(Path::new("/")), "kubeconfig.yaml");
+        let is_own_link = own.path() == self.path && own.is_linked();
+        ensure!(is_replaceable || is_own_link, "it exists and is not a regular file");
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! `minik8s server reset`: sets a stopped server's store, keys and tokens aside, so that it can join again.
 //!
-//! Invariant: nothing is deleted or leaves its disk, the node is not touched, and an interrupted reset can be repeated.
+//! Invariant: nothing is deleted, no key leaves `tls`, the node is not touched, and an interrupted reset can be
+//! repeated.
 
 use std::{
     fs::{self, File},
@@ -12,6 +13,7 @@ use anyhow::{Context, Result, ensure};
 use futures_util::future::join_all;
 use machine::{
     data_dir::{self, CREDENTIAL_FILES, store_dir},
+    key_dir,
     next_start::NextStart,
     rollback::Rollback,
 };
@@ -132,13 +134,14 @@ fn set_aside(data_dir: &Path) -> Result<()> {
     super::address::forget(data_dir).context("remove the record of the server's address")?;
     for (what, dir, files) in [
         ("the keys and certificates", data_dir.join("tls"), &apiserver::TLS_FILES[..]),
-        ("the tokens and the kubeconfig", data_dir.to_owned(), &CREDENTIAL_FILES[..]),
+        ("the links to the tokens and the kubeconfig", data_dir.to_owned(), &CREDENTIAL_FILES[..]),
     ] {
         let kept = move_files(&dir, files, &name).with_context(|| format!("set aside {what} in {}", dir.display()))?;
         if let Some(kept) = kept {
             report(what, &kept, &dir);
         }
     }
+    key_dir::adopt_set_aside(data_dir)?;
     outln!("reset the server; its node, volumes and snapshots are unchanged");
     Ok(())
 }
@@ -184,7 +187,7 @@ mod tests {
         }
         NextStart::FinishReset("before-1".to_owned()).save(dir).unwrap();
         set_aside(dir).unwrap();
-        for name in ["medium/before-1/ca.crt", "medium/before-1/ca.key", "tls/datastore.key", "before-1/token"] {
+        for name in ["medium/before-1/ca.crt", "medium/before-1/ca.key", "tls/datastore.key", "medium/before-1/token"] {
             assert!(dir.join(name).exists(), "{name}");
         }
         assert!(!identity::has_remains(dir));

@@ -7,7 +7,7 @@ use apiserver::SharedSecrets;
 use client::events::EventNote;
 use image::Registries;
 use machine::{data_dir::store_dir, rollback::Rollback, updater::Updater};
-use operations::snapshot::{Schedule, passphrase::Passphrase, store_version};
+use operations::snapshot::{Schedule, store_version};
 use reporting::one_line;
 
 use super::{AfterStart, ingress_class, kubeconfig_copy::KubeconfigCopy, secrets::TokenFlags};
@@ -97,6 +97,7 @@ impl Machine {
     /// Validates the cluster's settings in `flags`, and the files that they name. Changes nothing.
     pub async fn configure(&self, flags: flags::Server) -> Result<Setup> {
         let flags::ResolvedSchedules { schedules, mut problems } = flags.schedules.resolve(&flags)?;
+        let secret = flags.snapshot_secret()?;
         let registries = flags.node.registries;
         if let Some(file) = registries.as_deref().filter(|_| flags.cluster.tries(&["registries"])) {
             Registries::load(file).map_err(|error| anyhow!("--registries: {error}"))?;
@@ -108,10 +109,9 @@ impl Machine {
             && flags.node.node_external_ip.is_none()
             && flags.bind.ip().is_unspecified();
         let interface_ips = node.as_ref().and_then(|node| node.node_ips).filter(|_| advertises_interface);
-        let passphrase = flags.snapshot_passphrase_file.as_deref().map(Passphrase::read).transpose()?;
         // The way back must not need disk space, nor displace the snapshot from before the trial.
         let skips_snapshot = flags.skip_upgrade_snapshot || self.updater.has_reverted();
-        let upgrade = store_version::Options { has_skip_flag: true, skips_snapshot, passphrase };
+        let upgrade = store_version::Options { has_skip_flag: true, skips_snapshot, secret };
         let mut config = Config {
             cluster_name: "minik8s".to_owned(),
             node: node.as_ref().map(|node| node.node_name.clone()),
@@ -135,11 +135,9 @@ impl Machine {
             schedules,
             is_development: false,
             settings: None,
-            snapshots: (!flags.snapshot_interval.is_zero()).then_some(Schedule {
-                interval: flags.snapshot_interval,
-                keep: flags.snapshot_keep as usize,
-                passphrase: upgrade.passphrase.clone(),
-            }),
+            snapshots: (!flags.snapshot_interval.is_zero())
+                .then_some(Schedule { interval: flags.snapshot_interval, keep: flags.snapshot_keep as usize }),
+            snapshot_secret: upgrade.secret.clone(),
         };
         let node_addresses = node.iter().flat_map(|node| node.node_ips.into_iter().chain(node.external_ips));
         config.tls_sans.extend(node_addresses.flat_map(|ips| ips.iter()).map(|ip| ip.to_string()));
@@ -207,7 +205,7 @@ fn read_token(flags: &flags::Server) -> Result<Option<String>> {
     }
     let data_dir = &flags.data.data_dir;
     let is_member = store::store_exists(&store_dir(data_dir));
-    let stored = std::fs::read_to_string(data_dir.join("server-token")).ok().filter(|_| is_member);
+    let stored = apiserver::fresh_server_token(data_dir).ok().flatten().filter(|_| is_member);
     let given = read_join_token(&flags.token_file, flags.token.clone(), stored.is_some())?;
     Ok(given.or(stored))
 }

@@ -6,7 +6,7 @@ use anyhow::Result;
 use backup::BucketPath;
 use operations::{
     s3::S3Settings,
-    snapshot::{self, passphrase::Passphrase, s3},
+    snapshot::{self, Opener, s3},
 };
 use reporting::{Cause, one_line};
 use serde_json::json;
@@ -15,11 +15,11 @@ use utils::text::{escape, size};
 use super::describe;
 use crate::cli::{flags::Output, output};
 
-pub fn local(data_dir: &Path, passphrase: Option<&Passphrase>, format: Output) -> Result<()> {
+pub fn local(data_dir: &Path, opener: &Opener, format: Output) -> Result<()> {
     let mut entries = Vec::new();
     let mut text = String::new();
     for path in snapshot::automatic_files(data_dir)? {
-        let (summary, mut entry) = match snapshot::inspect(&path, passphrase) {
+        let (summary, mut entry) = match snapshot::inspect(&path, opener) {
             Ok((contents, bytes)) => {
                 let entry =
                     json!({"status": "ok", "revision": contents.revision, "keys": contents.keys, "bytes": bytes});
@@ -27,7 +27,7 @@ pub fn local(data_dir: &Path, passphrase: Option<&Passphrase>, format: Output) -
             }
             // The schedule deleted it after it was listed.
             Err(_) if !path.exists() => continue,
-            Err(error) if matches!(error.kind(), Cause::NeedsPassphrase) => {
+            Err(error) if matches!(error.kind(), Cause::NeedsPassphrase(_)) => {
                 ("encrypted".to_owned(), json!({"status": "encrypted"}))
             }
             Err(error) => {

@@ -40,6 +40,8 @@ pub fn check(args: &[OsString]) -> Result<()> {
     match parse::parse_quietly(args) {
         Ok(Command::Server(flags)) => {
             check_join(&flags)?;
+            let given = [flags.token_file.read_or(flags.token.clone()), flags.agent_token.read()];
+            check_tokens(&flags.data.data_dir, &Vec::from_iter(given.into_iter().flatten().flatten()))?;
             let Some(given) = &flags.cluster.given else { return Ok(()) };
             let server = given.server(overlay::read_local(&flags.data.data_dir)?);
             check_settings(&server, &flags.data.data_dir, flags.is_node, &rollback_drop_in::given_to_old_release(args))
@@ -48,6 +50,7 @@ pub fn check(args: &[OsString]) -> Result<()> {
         Err(_) if args.get(1).is_some_and(|subcommand| subcommand == "server") => {
             let given = rollback_drop_in::given_to_old_release(args);
             let data_dir = given.data_dir();
+            check_tokens(&data_dir, &[])?;
             let local = overlay::read_local(&data_dir)?;
             let Some(sources) = local.seen.clone() else { return Ok(()) };
             check_settings(&Server::new(local, sources), &data_dir, given.is_node(), &given)
@@ -67,6 +70,18 @@ fn check_join(flags: &flags::Server) -> Result<()> {
         token.is_some() && !join::keeps_agent_token(&flags.data.data_dir, token.as_deref()),
         "minik8s {VERSION} takes --join only with the servers' token: remove --join (`join` in {DEFAULT_CONFIG}), \
          which a member needs only to find the others, and try again"
+    );
+    Ok(())
+}
+
+/// 0.3.0 starts only with permanent tokens, and accepts the secrets of its flags even if they were revoked.
+fn check_tokens(data_dir: &Path, given: &[String]) -> Result<()> {
+    ensure!(
+        apiserver::tokens_allow_rollback(data_dir, given)?,
+        "minik8s {VERSION} needs the cluster's permanent tokens, and would accept a revoked --token or --agent-token: \
+         change such a flag. If the token files expire, only a snapshot from before the upgrade can go back to it. \
+         Unless that has a snapshot passphrase, the server has encrypted it again with only the new server token's \
+         last part: put the text after the last dot of server-token in a file, and give that with --passphrase-file"
     );
     Ok(())
 }
@@ -219,6 +234,16 @@ mod tests {
         assert!(parse::parse_quietly(&args).is_err(), "the cluster's backup-keep needs the removed flag");
         let refusal = check(&args).unwrap_err().to_string();
         assert!(refusal.contains("disable-dns: copy"), "{refusal}");
+    }
+
+    #[test]
+    fn needs_permanent_tokens() {
+        let dir = tempfile::tempdir().unwrap();
+        for (secret, is_refused) in [("m8s1.ab.s3cret", false), ("m8s1.ab.seed.s3cret", true)] {
+            apiserver::write_shared_file(dir.path(), "server-token", secret.as_bytes()).unwrap();
+            let result = check(&configure(dir.path(), "snapshot-keep: 2"));
+            assert_eq!(result.is_err_and(|error| error.to_string().contains("permanent")), is_refused, "{secret}");
+        }
     }
 
     #[test]

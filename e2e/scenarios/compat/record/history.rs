@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::Result;
 use e2e::{
     Cluster,
-    compat::{HISTORY_ARCHIVE, history},
+    compat::{HISTORY_ARCHIVE, history, shell},
     wait::seconds,
 };
 
@@ -33,6 +33,8 @@ pub fn record(release: &Release) -> Result<()> {
     fs::write(cluster.path("responses.json"), responses.to_string())?;
     cluster.stop_agent(0)?;
     cluster.stop_server()?;
+    // The archive needs the file, and not a link to it.
+    shell::run(&cluster, "cp a/agent/secret node-secret; mv node-secret a/agent/secret")?;
     release.pack(&cluster, HISTORY_ARCHIVE, "m a/agent/history a/agent/secret responses.json")?;
     println!("recorded the history");
     Ok(())

@@ -113,7 +113,7 @@ impl Recorder<'_> {
     fn servers(&mut self, node_join: &Value) -> Result<()> {
         let body = json!({
             "name": "s3", "url": "https://10.77.0.103:6443", "clusterCIDR": node_join["clusterCIDR"],
-            "serviceCIDR": node_join["serviceCIDR"], "clusterDNS": node_join["clusterDNS"],
+            "serviceCIDR": node_join["serviceCIDR"], "clusterDNS": node_join["clusterDNS"], "settings": "Inherited",
         });
         let request = Request { credentials: SERVER_TOKEN, body: body.clone(), ..Request::new("POST", "servers") };
         let joined = self.call(request)?;

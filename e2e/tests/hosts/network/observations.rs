@@ -25,10 +25,13 @@ pub fn viewer_sees_failed_traffic_of_own_namespace(cluster: &Cluster) -> Result<
     let seen = cluster.wait("the DNS miss and the ingress failure", seconds(30), || {
         cluster.client_host.sh(&format!("curl -s -H 'Host: empty.test' {}", cluster.workers[1].host.address))?;
         let seen = as_user("viewer")?;
-        ensure!(column(&pod(&seen, "client")["dnsMisses"], "name") == ["absent"], "{seen:#}");
+        // The name is in nothing that the viewer can read.
+        ensure!(column(&pod(&seen, "client")["dnsMisses"], "name") == [""], "{seen:#}");
         ensure!(column(&seen["ingressFailures"], "reason") == ["NoEndpoints"], "{seen:#}");
         Ok(Some(seen))
     })?;
+    assert!(seen["warnings"].to_string().contains("hidden"), "{seen:#}");
+    assert_eq!(column(&pod(&as_user("")?, "client")["dnsMisses"], "name"), ["absent"]);
     assert_eq!(column(&seen["deniedRequests"], "resource"), ["nodes"]);
     assert!(column(&pod(&seen, "far")["listeners"], "port").contains(&json!(8080)), "{seen:#}");
     let peers = json!(column(&pod(&seen, "isolated")["policyDrops"], "peer")).to_string();

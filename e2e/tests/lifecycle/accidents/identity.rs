@@ -7,16 +7,16 @@ use e2e::{Cluster, compat::shell::run, host::binary, machine::Machine, servers::
 fn server_with_missing_files_changes_nothing() -> Result<()> {
     const CHECKSUMS: &str = "find m -type f | sort | xargs md5sum";
     let mut cluster = Cluster::start("lost-files", &[])?;
-    run(&cluster, "cp m/kubeconfig.yaml user.yaml; $MINIK8S snapshot save saved.tar")?;
+    run(&cluster, "cp m/kubeconfig.yaml user.yaml; cp m/server-token kept-token; $MINIK8S snapshot save saved.tar")?;
     refuses(&cluster, "server reset --force", "is running")?;
     cluster.stop_server()?;
-    for name in ["tls/ca.key", "tls/ca.crt", "tls/service-account.key", "tls", "token", "store"] {
+    for name in ["tls/ca.key", "tls/ca.crt", "tls/service-account.key", "tls", "tls/token.key", "store"] {
         let before = run(&cluster, &format!("mv m/{name} hidden; {CHECKSUMS}"))?;
         refuses(&cluster, "server", name)?;
         ensure!(run(&cluster, CHECKSUMS)? == before, "a start without {name} has changed files");
         run(&cluster, &format!("mv -T hidden m/{name}"))?;
     }
-    run(&cluster, "rm -r m/tls; $MINIK8S snapshot restore --keys-only saved.tar")?;
+    run(&cluster, "rm -r m/tls; $MINIK8S snapshot restore --keys-only --token-file kept-token saved.tar")?;
 
     refuses(&cluster, "server reset", "the only server")?;
     run(&cluster, "$MINIK8S server reset --force >reset.txt")?;

@@ -11,7 +11,8 @@ fn restored_cluster_is_read_only_while_the_replaced_one_runs() -> Result<()> {
     let dir = cluster.path("new").display().to_string();
     run(&cluster, &format!("snapshot save {dir}.snapshot"))?;
     cluster.kill_server()?;
-    run(&cluster, &format!("snapshot restore {dir}.snapshot --data-dir {dir}"))?;
+    let token_file = cluster.path("m/server-token").display().to_string();
+    run(&cluster, &format!("snapshot restore {dir}.snapshot --data-dir {dir} --token-file {token_file}"))?;
     let host = cluster.network.host("two-writable", "new", "10.77.0.50")?;
     let flags = ["server", "--data-dir", &dir, "--advertise-address", &host.address];
     let _restored = Running(cluster.spawn(&host, "new", &flags)?);

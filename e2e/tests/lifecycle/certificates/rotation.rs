@@ -112,7 +112,7 @@ fn resumes_after_crashes_and_takes_back_a_node_that_was_off() -> Result<()> {
     ensure!(containers(&cluster, 2)? == before, "a pod has restarted");
 
     for (file, path) in [("token", "join"), ("server-token", "servers")] {
-        let token = format!("$(cut -d. -f1,2 m/{file}).$(cut -d. -f3 old-{file})");
+        let token = format!("$(cut -d. -f1,2 m/{file}).$(cut -d. -f3- old-{file})");
         // No body: curl can report a stream error if an HTTP/2 response comes before it has sent one.
         let line = format!("curl -sSfk --oauth2-bearer {token} -X POST {}/minik8s/v1/{path}", SERVERS[0]);
         fails_with(shell(&cluster, &line), "error: 401").context("an old secret with the new CA's hash")?;
@@ -124,12 +124,12 @@ fn resumes_after_crashes_and_takes_back_a_node_that_was_off() -> Result<()> {
 fn restores_snapshots_from_before_and_during_a_rotation() -> Result<()> {
     let mut cluster = Cluster::start("pki-restore", &["a"])?;
     save_credentials(&cluster)?;
-    shell(&cluster, "$MINIK8S snapshot save before.tar --data-dir m")?;
+    shell(&cluster, "$MINIK8S snapshot save before.tar --data-dir m; cp m/server-token before-token")?;
     certificate(&cluster, "rotate-ca --until sign")?;
     shell(&cluster, "$MINIK8S snapshot save during.tar --data-dir m")?;
 
     cluster.stop_server()?;
-    shell(&cluster, "mv m lost; $MINIK8S snapshot restore during.tar --data-dir m")?;
+    shell(&cluster, "mv m lost; $MINIK8S snapshot restore during.tar --data-dir m --token-file lost/server-token")?;
     cluster.start_server()?;
     ensure!(certificate(&cluster, "rotate-ca")?.starts_with("step 2"));
     // A client that knows only the first CA survives a second rotation too.
@@ -137,7 +137,7 @@ fn restores_snapshots_from_before_and_during_a_rotation() -> Result<()> {
     shell(&cluster, &format!("curl -sSf --cacert old-ca.crt {}/readyz", SERVERS[0]))?;
 
     cluster.stop_server()?;
-    shell(&cluster, "$MINIK8S snapshot restore before.tar --in-place --data-dir m")?;
+    shell(&cluster, "$MINIK8S snapshot restore before.tar --in-place --data-dir m --token-file before-token")?;
     cluster.start_server()?;
     ensure!(use_old_kubeconfig(&cluster, SERVERS[0]).is_err(), "the restore revived the old CA");
     start_pods(&cluster, &["a"])?;

@@ -105,6 +105,9 @@ fn remove_server(operator: &mut Operator) -> Result<()> {
         operator.machines[index].stop()?;
     }
     operator.bring_back(other)?;
+    // The removed server's kubeconfig ends with it.
+    let api = operator.api_of(&operator.machines[other])?;
+    operator.writer.state().api = api;
     // After a lost response, a second attempt would not find the server.
     let removal = operator.machines[other].attempt(&format!("remove {}", operator.machines[index].host.address))?;
     if removal.is_success && operator.rng.bool() {

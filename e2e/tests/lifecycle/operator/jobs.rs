@@ -1,6 +1,6 @@
 //! The commands for a running cluster, and what each means for the ledger. They can overlap and be interrupted.
 
-use std::thread;
+use std::{fs, thread};
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -83,7 +83,10 @@ impl Operator {
         let mut replacement = None;
         let args = match job {
             Job::Backup => "backup create".to_owned(),
-            Job::Snapshot => format!("snapshot save {snapshot_file}"),
+            Job::Snapshot => {
+                self.keep_server_token(server, &format!("{snapshot_file}.before"))?;
+                format!("snapshot save {snapshot_file}")
+            }
             Job::Overwrite => {
                 let backup = self.any_restore_point(RestorePoint::is_backup)?;
                 replacement = backup.ledger.idle_versions.first().cloned();
@@ -100,6 +103,12 @@ impl Operator {
         };
         let process = self.machines[server].spawn(&args)?;
         Ok(Started { job, process, server, snapshot_file, replacement, ledger, ca_epoch: self.ca_epoch })
+    }
+
+    fn keep_server_token(&self, server: usize, copy: &str) -> Result<()> {
+        fs::copy(self.machines[server].data_dir.join("server-token"), self.cluster.path(copy))
+            .context("keep the server token")?;
+        Ok(())
     }
 
     /// Waits for a job, and returns whether it reported success.
@@ -124,6 +133,7 @@ impl Operator {
                 self.unchecked.push(RestorePoint { source: Source::Backup { id }, ledger, ca_epoch });
             }
             Job::Snapshot => {
+                self.keep_server_token(server, &format!("{snapshot_file}.after"))?;
                 let source = Source::Snapshot { file: snapshot_file };
                 self.unchecked.push(RestorePoint { source, ledger, ca_epoch });
             }

@@ -45,7 +45,10 @@ impl RestorePoint {
     pub fn restore_command(&self) -> String {
         match &self.source {
             Source::Backup { id } => format!("backup restore {id}"),
-            Source::Snapshot { file } => format!("snapshot restore {file}"),
+            // A CA rotation may have replaced the token while the snapshot was saved. Both flags take one.
+            Source::Snapshot { file } => {
+                format!("snapshot restore {file} --token-file {file}.before --passphrase-file {file}.after")
+            }
         }
     }
 }

@@ -186,13 +186,30 @@ impl Machine {
 pub fn copy_disk(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to)?;
     erase_disk(to)?;
-    let output = Command::new("cp").args(["-a", "--sparse=always"]).args(server_entries(from)?).arg(to).output()?;
-    stdout_of(output, "copy a disk").map(drop)
+    keeping_node_keys(to, || {
+        let output = Command::new("cp").args(["-a", "--sparse=always"]).args(server_entries(from)?).arg(to).output()?;
+        stdout_of(output, "copy a disk").map(drop)
+    })
 }
 
 /// Deletes the server's files in a directory.
 pub fn erase_disk(dir: &Path) -> Result<()> {
-    server_entries(dir)?.iter().try_for_each(|path| remove(path))
+    keeping_node_keys(dir, || server_entries(dir)?.iter().try_for_each(|path| remove(path)))
+}
+
+/// Runs `change` on the server's files. The node's keys lie among them, in `tls`.
+fn keeping_node_keys(dir: &Path, change: impl FnOnce() -> Result<()>) -> Result<()> {
+    let (keys, aside) = (dir.join("tls/node"), dir.join("agent/keys"));
+    if keys.exists() && dir.join("agent").exists() {
+        fs::rename(&keys, &aside)?;
+    }
+    change()?;
+    remove(&keys)?;
+    if aside.exists() {
+        fs::create_dir_all(dir.join("tls"))?;
+        fs::rename(&aside, &keys)?;
+    }
+    Ok(())
 }
 
 /// Deletes a file or directory, if it exists.

@@ -164,7 +164,7 @@ impl Operator {
         })
     }
 
-    /// The admin's client. Only a CA rotation replaces its credentials.
+    /// The admin's client. Only a CA rotation or the removal of a server replaces its credentials.
     pub fn api(&self) -> Api {
         self.writer.state().api.clone()
     }

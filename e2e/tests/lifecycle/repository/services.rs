@@ -82,7 +82,8 @@ fn snapshots(fixture: &Fixture, styles: Styles) -> Result<()> {
     let listed = snapshot("ls", &format!("{FOLDER}/etcd"), styles.read)?;
     ensure!(Vec::from_iter(listed.lines().filter_map(|line| line.split('\t').next())) == urls, "{listed}");
     // The original cluster is still running.
-    proxy.with_outage_after(2 << 10, || snapshot("restore --force --data-dir restored", &urls[1], styles.read))?;
+    let restore = "restore --force --data-dir restored --token-file m/server-token";
+    proxy.with_outage_after(2 << 10, || snapshot(restore, &urls[1], styles.read))?;
     proxy.check()
 }
 

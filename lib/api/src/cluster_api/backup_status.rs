@@ -41,6 +41,8 @@ pub struct BackupStatus {
     pub is_rehearsal_unfinished: bool,
     /// Why the last rehearsal that ended has failed.
     pub rehearsal_error: String,
+    /// The revision that the last snapshot in S3 has at least.
+    pub snapshot_revision: u64,
 }
 
 impl BackupStatus {
@@ -62,6 +64,7 @@ impl BackupStatus {
             last_rehearsal: time("last-rehearsal-time"),
             is_rehearsal_unfinished: text("rehearsal-unfinished") == "true",
             rehearsal_error: text("rehearsal-error"),
+            snapshot_revision: text("snapshot-revision").parse().unwrap_or(0),
         }
     }
 
@@ -81,6 +84,10 @@ impl BackupStatus {
             ("last-rehearsal-time", time(self.last_rehearsal)),
             ("rehearsal-unfinished", if self.is_rehearsal_unfinished { "true".to_owned() } else { String::new() }),
             ("rehearsal-error", self.rehearsal_error.clone()),
+            (
+                "snapshot-revision",
+                if self.snapshot_revision == 0 { String::new() } else { self.snapshot_revision.to_string() },
+            ),
         ] {
             let key = format!("{PREFIX}{name}");
             if value.is_empty() {

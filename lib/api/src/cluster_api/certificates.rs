@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The users of the certificates that each server issues for itself.
+pub const SERVER_USERS: [&str; 3] = ["minik8s-admin", "minik8s-apiserver", "minik8s-etcd-client"];
+
 /// A client certificate. Servers also keep this in the store.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Certificate {
@@ -15,6 +18,9 @@ pub struct Certificate {
     /// In RFC 3339 format and UTC, so that times compare as text.
     pub expires: String,
     pub revoked: bool,
+    /// The member IDs of the servers that have had it in their data directory.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<String>,
 }
 
 /// Selects the certificates to revoke.

@@ -86,9 +86,12 @@ pub struct FieldChange {
     pub old: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub new: Option<Value>,
-    /// The values are secret, and were not kept.
+    /// The values are secret, and are left out.
     #[serde(skip_serializing_if = "is_default")]
     pub redacted: bool,
+    /// With `redacted`: the values were kept, but need the right to read the namespace's Secrets.
+    #[serde(skip_serializing_if = "is_default")]
+    pub hidden: bool,
     /// The values were too long: `old` and `new` are strings with the part that differs.
     #[serde(skip_serializing_if = "is_default")]
     pub truncated: bool,
@@ -111,6 +114,9 @@ pub struct Event {
     pub reason: String,
     pub message: String,
     pub count: u64,
+    /// The Event has expired, so its message needs the right to read the namespace's Secrets, and is empty.
+    #[serde(skip_serializing_if = "is_default")]
+    pub hidden: bool,
 }
 
 /// What a server has collected from the nodes.

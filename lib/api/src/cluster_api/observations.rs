@@ -97,7 +97,7 @@ pub struct ListeningSocket {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DnsMiss {
-    /// As the program gave it: without a search domain or a final dot.
+    /// As the program gave it: without a search domain or a final dot. Empty if it is hidden from the user.
     pub name: String,
     pub seen: Occurrences,
 }

@@ -9,13 +9,20 @@ pub const SNAPSHOT: &str = "/minik8s/v1/snapshot";
 /// A GET returns a server's auto-deploying manifests for a backup, and a PUT restores them.
 pub const MANIFESTS: &str = "/minik8s/v1/manifests";
 pub const ENCRYPTION: &str = "/minik8s/v1/encryption";
+pub const ENCRYPTION_KEY: &str = "/minik8s/v1/encryption/key";
 pub const ROTATE_ENCRYPTION: &str = "/minik8s/v1/encryption/rotate";
 pub const SIGNING: &str = "/minik8s/v1/signing";
 pub const ROTATE_SIGNING: &str = "/minik8s/v1/signing/rotate";
 /// A GET lists client certificates, and a POST revokes some.
 pub const CERTIFICATES: &str = "/minik8s/v1/certificates";
+/// A POST revokes the credentials of a node, or of a removed server.
+pub const REVOKE_MACHINE: &str = "/minik8s/v1/machines/revoke";
+/// A POST revokes the credentials of the machine that sends it.
+pub const LEAVE: &str = "/minik8s/v1/leave";
 /// A GET reports on the CA and its rotation, and a POST takes the next step.
 pub const CA: &str = "/minik8s/v1/ca";
+/// A GET reports on the rotation of all credentials, and a POST takes the next step.
+pub const CREDENTIALS: &str = "/minik8s/v1/credentials";
 pub const NODE_TRUST: &str = "/minik8s/v1/trust";
 /// A POST tells a node which Secrets of its ingress have not changed.
 pub const INGRESS_SECRETS: &str = "/minik8s/v1/ingress/secrets";
@@ -31,6 +38,7 @@ pub const SERVERS: &str = "/minik8s/v1/servers";
 pub const SERVER_SETTINGS: &str = "/minik8s/v1/servers?settings=true";
 pub const TOKENS: &str = "/minik8s/v1/tokens";
 pub const ROTATE_TOKEN: &str = "/minik8s/v1/tokens/rotate";
+pub const ROTATE_SERVER_TOKEN: &str = "/minik8s/v1/tokens/rotate-server";
 pub const HISTORY: &str = "/minik8s/v1/history";
 /// The deleted pods whose logs are kept.
 pub const HISTORY_PODS: &str = "/minik8s/v1/history/pods";

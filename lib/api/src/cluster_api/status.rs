@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CertificateExpiry, LastBackup, NetworkFlags, ScheduleStatus, upgrade::UpgradeProgress};
+use super::{CertificateExpiry, CredentialStep, LastBackup, NetworkFlags, ScheduleStatus, upgrade::UpgradeProgress};
 use crate::release_0_3_0::renamed;
 
 /// Member IDs are 16 hexadecimal digits.
@@ -52,6 +52,9 @@ pub struct ClusterStatus {
     /// The latest `minik8s upgrade`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<UpgradeProgress>,
+    /// The step of an unfinished `minik8s rotate-credentials`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub credential_rotation: Option<CredentialStep>,
 }
 
 impl ClusterStatus {

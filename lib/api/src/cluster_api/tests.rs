@@ -55,6 +55,8 @@ fn message_types() -> BTreeMap<String, RoundTrip> {
         response("GET", paths::CA, round_trip::<CaStatus>),
         request("POST", paths::CA, round_trip::<RotateRequest>),
         response("POST", paths::CA, round_trip::<RotateResponse>),
+        response("GET", paths::CREDENTIALS, round_trip::<CredentialStatus>),
+        request("POST", paths::CREDENTIALS, round_trip::<RotateRequest>),
         response("GET", paths::ENCRYPTION, round_trip::<EncryptionStatus>),
         response("POST", paths::ROTATE_ENCRYPTION, round_trip::<EncryptionStatus>),
         response("GET", paths::SIGNING, round_trip::<SigningStatus>),

@@ -2,15 +2,36 @@
 
 use serde::{Deserialize, Serialize};
 
+/// What a token joins a machine as.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum TokenRole {
+    #[default]
+    Agent,
+    Server,
+}
+
+impl TokenRole {
+    pub fn name(self) -> &'static str {
+        match self {
+            TokenRole::Agent => "agent",
+            TokenRole::Server => "server",
+        }
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CreateTokenRequest {
+    /// 0 for a permanent token.
     pub ttl_seconds: i64,
     #[serde(default)]
     pub note: String,
+    #[serde(default)]
+    pub role: TokenRole,
 }
 
-/// The only message that has an expiring token's secret.
+/// The only message that has a created token's secret.
 #[derive(Serialize, Deserialize)]
 pub struct CreatedToken {
     #[serde(flatten)]
@@ -20,14 +41,18 @@ pub struct CreatedToken {
     pub server: String,
 }
 
-/// An expiring token, without its secret. Times are in RFC 3339 format.
+/// A token, without its secret. Times are in RFC 3339 format.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TokenInfo {
     pub id: String,
+    pub role: TokenRole,
+    /// Empty for a token file and a shared secret.
     pub created: String,
+    /// In the year 9999 for a permanent token.
     pub expires: String,
     pub expired: bool,
+    pub permanent: bool,
     pub note: String,
 }
 
@@ -42,7 +67,7 @@ pub struct RemovedToken {
     pub id: String,
 }
 
-/// The new permanent token.
+/// The new content of the token file.
 #[derive(Serialize, Deserialize)]
 pub struct RotatedToken {
     pub token: String,

@@ -7,6 +7,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
 use tls_verify::{CaBundle, Verifier};
+use utils::tls::with_client_certificate;
 
 use crate::Endpoint;
 
@@ -31,7 +32,7 @@ pub(super) fn client_config(endpoint: &Endpoint) -> Result<ClientConfig, String>
             let pem = [read(endpoint, "cert_file", cert_file)?, read(endpoint, "key_file", key_file)?].join(&b'\n');
             let chain = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>().ok();
             let identity = chain.zip(PrivateKeyDer::from_pem_slice(&pem).ok());
-            identity.and_then(|(chain, key)| builder.with_client_auth_cert(chain, key).ok()).ok_or_else(|| {
+            identity.and_then(|(chain, key)| with_client_certificate(builder, chain, key).ok()).ok_or_else(|| {
                 let (cert_file, key_file) = (cert_file.display(), key_file.display());
                 format!("cert_file {cert_file} and key_file {key_file} are not a certificate and its key in PEM")
             })?

@@ -12,21 +12,17 @@ use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use regex::Regex;
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
     client::danger::HandshakeSignatureValid,
-    crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key},
     pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime, pem::PemObject},
-    server::{
-        WebPkiClientVerifier,
-        danger::{ClientCertVerified, ClientCertVerifier},
-    },
+    server::danger::{ClientCertVerified, ClientCertVerifier},
 };
+use tls_verify::ClientVerifier;
 use x509_parser::{
     certificate::X509Certificate,
     objects::{oid_registry, oid2abbrev},
-    oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_PKCS9_EMAIL_ADDRESS, OID_SHA1_WITH_RSA},
-    time::ASN1Time,
-    x509::{AttributeTypeAndValue, X509Name, X509Version},
+    oid_registry::OID_PKCS9_EMAIL_ADDRESS,
+    x509::{AttributeTypeAndValue, X509Name},
 };
 
 use super::secrets::{AuthSecrets, SecretData, SecretRef};
@@ -46,10 +42,7 @@ pub struct ClientPolicy {
 /// `ca.crt` and `ca.crl` of a Secret.
 #[derive(Debug)]
 pub struct ClientCa {
-    verifier: Arc<dyn ClientCertVerifier>,
-    /// Empty if there are revocation lists, which only `verifier` checks.
-    v1_issuers: Vec<CertificateDer<'static>>,
-    algorithms: WebPkiSupportedAlgorithms,
+    verifier: ClientVerifier,
 }
 
 /// What a Gateway's listener requires of its clients.
@@ -138,35 +131,12 @@ impl ClientCa {
         let pem = &data.get("ca.crt").ok_or("the key ca.crt is missing")?.0;
         let certificates: Vec<_> =
             CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|_| "ca.crt is not in PEM format")?;
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates.iter().cloned());
         let pem = data.get("ca.crl").map_or(&[][..], |pem| &pem.0);
         let lists = CertificateRevocationListDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().ok();
         let lists = lists.filter(|lists| lists.is_empty() == pem.is_empty()).ok_or("ca.crl is not in PEM format")?;
-        let v1_issuers = if lists.is_empty() { certificates } else { Vec::new() };
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), utils::tls::provider().into())
-            .with_crls(lists)
-            .enforce_revocation_expiration()
-            .build();
+        let verifier = ClientVerifier::new(certificates, lists);
         let verifier = verifier.map_err(|_| "ca.crt has no valid certificate, or ca.crl is not a version 2 CRL")?;
-        Ok(ClientCa { verifier, v1_issuers, algorithms: utils::tls::provider().signature_verification_algorithms })
-    }
-
-    /// Returns whether the CA directly issued this X.509 v1 certificate. rustls cannot parse those, but
-    /// `openssl x509 -req` creates them before OpenSSL 3.2.
-    fn has_issued_v1(&self, leaf: &[u8], now: UnixTime) -> bool {
-        let (Ok(leaf), Ok(now)) = (parse(leaf), ASN1Time::from_timestamp(now.as_secs().cast_signed())) else {
-            return false;
-        };
-        let is_issuer = |ca: X509Certificate<'_>| {
-            ca.subject().as_raw() == leaf.issuer().as_raw()
-                && matches!(ca.name_constraints(), Ok(None))
-                && leaf.verify_signature(Some(ca.public_key())).is_ok()
-        };
-        leaf.version() == X509Version::V1
-            && leaf.validity().is_valid_at(now)
-            && ![OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(&leaf.signature_algorithm.algorithm)
-            && self.v1_issuers.iter().any(|ca| parse(ca).is_ok_and(is_issuer))
+        Ok(ClientCa { verifier })
     }
 }
 
@@ -194,8 +164,7 @@ impl PeerCertificate {
         {
             return last.is_trusted;
         }
-        let is_trusted = ca.verifier.verify_client_cert(&self.leaf, &self.intermediates[..intermediates], now).is_ok()
-            || ca.has_issued_v1(&self.leaf, now);
+        let is_trusted = ca.verifier.verify_client_cert(&self.leaf, &self.intermediates[..intermediates], now).is_ok();
         *verified = Some(Verification {
             ca: Arc::clone(ca),
             intermediates,
@@ -221,7 +190,7 @@ impl ClientCertVerifier for CertificateRequest {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if !self.is_required || self.ca.has_issued_v1(leaf, now) {
+        if !self.is_required {
             return Ok(ClientCertVerified::assertion());
         }
         self.ca.verifier.verify_client_cert(leaf, intermediates, now)
@@ -233,11 +202,7 @@ impl ClientCertVerifier for CertificateRequest {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        // For a v1 certificate, only the schemes of TLS 1.3 are accepted.
-        self.ca
-            .verifier
-            .verify_tls12_signature(message, leaf, signature)
-            .or_else(|_| self.verify_tls13_signature(message, leaf, signature))
+        self.ca.verifier.verify_tls12_signature(message, leaf, signature)
     }
 
     fn verify_tls13_signature(
@@ -246,16 +211,11 @@ impl ClientCertVerifier for CertificateRequest {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature_with_raw_key(
-            message,
-            &parse(leaf)?.public_key().raw.into(),
-            signature,
-            &self.ca.algorithms,
-        )
+        self.ca.verifier.verify_tls13_signature(message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.ca.algorithms.supported_schemes()
+        self.ca.verifier.supported_verify_schemes()
     }
 }
 

@@ -13,13 +13,12 @@ use ingress_config::acme::DISABLED_MESSAGE;
 use k8s_openapi::{ByteString, api::core::v1::Secret};
 use parking_lot::RwLock;
 use rustls::{
-    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, pem::PemObject},
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
 use serde::{Deserialize, Serialize};
-use utils::with_causes;
+use utils::{tls::KeyPairError, with_causes};
 use x509_parser::extensions::GeneralName;
 
 use self::name_index::NameIndex;
@@ -261,16 +260,15 @@ fn parse(pem: Arc<KeyPair>) -> Result<LoadedKeyPair, String> {
 }
 
 fn certified(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> Result<CertifiedKey, String> {
-    let provider = CryptoProvider::get_default().ok_or("no TLS crypto provider is installed")?;
-    let key = provider.key_provider.load_private_key(key);
-    let key = key.map_err(|_| "tls.key must be RSA (2048 bits or more), ECDSA (P-256 or P-384) or Ed25519")?;
-    // rustls would check this itself, but it cannot parse the X.509 v1 certificates that `openssl x509 -req` creates.
-    let leaf = chain.first().ok_or("tls.crt has no certificate")?;
-    let (_, leaf) = x509_parser::parse_x509_certificate(leaf).map_err(|error| format!("tls.crt: {error}"))?;
-    if key.public_key().is_some_and(|public| *public != *leaf.public_key().raw) {
-        return Err("tls.key is not the key of the first certificate in tls.crt".to_owned());
+    if let Some(leaf) = chain.first() {
+        x509_parser::parse_x509_certificate(leaf).map_err(|error| format!("tls.crt: {error}"))?;
     }
-    Ok(CertifiedKey::new(chain, key))
+    let problem = |error| match error {
+        KeyPairError::NoCertificate => "tls.crt has no certificate",
+        KeyPairError::UnsupportedKey => "tls.key must be RSA (2048 bits or more), ECDSA (P-256 or P-384) or Ed25519",
+        KeyPairError::Mismatch => "tls.key is not the key of the first certificate in tls.crt",
+    };
+    Ok(utils::tls::certified_key(chain, key).map_err(problem)?)
 }
 
 impl ResolvesServerCert for SniResolver {

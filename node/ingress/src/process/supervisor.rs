@@ -57,7 +57,7 @@ async fn wait_until_needed(supervision: &Supervision) {
     if ingress_proxy::control::is_served(&config.run_dir).await {
         return;
     }
-    let saved = LastKnown::new(&config.state_dir).load().await;
+    let saved = LastKnown::new(&config.data_dir).load().await;
     if saved.is_some_and(|state| !state.ingresses.is_empty() || state.gateway_objects.is_some()) {
         return;
     }

@@ -11,7 +11,9 @@ use k8s_openapi::api::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use shared::ingress_proxy::STATE_FILE;
 use tokio::{sync::watch, time::sleep};
+use utils::KeyFile;
 
 use crate::{
     access::secrets::{SecretData, SecretRef},
@@ -50,8 +52,11 @@ pub struct LastKnown {
 }
 
 impl LastKnown {
-    pub fn new(dir: &Path) -> LastKnown {
-        LastKnown { file: StateFile::new(dir.join("last-known-ingress")), latest: watch::Sender::new(None) }
+    pub fn new(data_dir: &Path) -> LastKnown {
+        LastKnown {
+            file: StateFile::in_key_dir(KeyFile::of_node(data_dir, STATE_FILE)),
+            latest: watch::Sender::new(None),
+        }
     }
 
     pub async fn load(&self) -> Option<State> {

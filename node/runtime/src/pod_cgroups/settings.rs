@@ -7,9 +7,31 @@ use host::cgroup::Cgroups;
 /// The settings that apply to each pod.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CgroupSettings {
-    /// The limit on a pod's processes and threads.
-    pub pod_max_pids: Option<i64>,
+    pub pod_max_pids: PidLimit,
     pub swap_behavior: SwapBehavior,
+}
+
+/// The limit on a pod's processes and threads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PidLimit {
+    #[default]
+    ShareOfNode,
+    Fixed(i64),
+    Unlimited,
+}
+
+impl PidLimit {
+    /// What a pod gets on a small machine, if the other pods keep as many. It is OpenShift's default.
+    const SMALL_SHARE: u64 = 4096;
+
+    /// `all_pods` is the limit on all pods together, if the node has one.
+    pub(super) fn resolve(self, all_pods: Option<u64>) -> Option<i64> {
+        match self {
+            PidLimit::ShareOfNode => all_pods.map(|all| (all / 4).max(Self::SMALL_SHARE.min(all / 2)).cast_signed()),
+            PidLimit::Fixed(limit) => Some(limit),
+            PidLimit::Unlimited => None,
+        }
+    }
 }
 
 /// The kubelet's `memorySwap.swapBehavior`.
@@ -43,7 +65,7 @@ impl CgroupSettings {
     }
 
     fn check(&self, cgroups: &Cgroups) -> Result<(), String> {
-        if self.pod_max_pids.is_some() && !cgroups.supports("pids") {
+        if matches!(self.pod_max_pids, PidLimit::Fixed(_)) && !cgroups.supports("pids") {
             return Err("--pod-max-pids needs the pids cgroup controller, which this host lacks".to_owned());
         }
         if self.swap_behavior == SwapBehavior::LimitedSwap && !(cgroups.is_unified() && cgroups.supports("memory")) {
@@ -68,6 +90,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn no_pod_gets_most_of_the_pids_by_default() {
+        let limits = [None, Some(5000), Some(12_000), Some(100_000)].map(|all| PidLimit::ShareOfNode.resolve(all));
+        assert_eq!(limits, [None, Some(2500), Some(4096), Some(25_000)]);
+    }
+
+    #[test]
     fn swap_is_proportional_to_the_request() {
         const GIB: u64 = 1 << 30;
         for (request, memory, swap, expected) in [
@@ -83,7 +111,7 @@ mod tests {
 
     #[test]
     fn refuses_settings_that_the_host_cannot_enforce() {
-        let settings = CgroupSettings { pod_max_pids: Some(100), swap_behavior: SwapBehavior::LimitedSwap };
+        let settings = CgroupSettings { pod_max_pids: PidLimit::Fixed(100), swap_behavior: SwapBehavior::LimitedSwap };
         assert_eq!(settings.check(&Tree::v2("memory pids").cgroups), Ok(()));
         for (tree, flag) in [
             (Tree::v2("memory"), "--pod-max-pids"),

@@ -149,7 +149,7 @@ impl CgroupTree {
             self.set_class_weight(Qos::BestEffort, Resources::MIN_CPU_SHARES)?;
         }
         let limits = Resources {
-            pids_limit: spec.resources.pids_limit.or(self.settings.pod_max_pids),
+            pids_limit: spec.resources.pids_limit.or(self.settings.pod_max_pids.resolve(self.pid_limit())),
             hugepages: self.cgroups.huge_page_limits(&spec.resources.hugepages),
             ..spec.resources.clone()
         };
@@ -253,6 +253,7 @@ mod tests {
     use host::cgroup::fake::Tree;
 
     use super::*;
+    use crate::PidLimit;
 
     fn node(host: &Tree, settings: CgroupSettings) -> CgroupTree {
         CgroupTree::new(host.cgroups.clone(), settings, "n-1", "n", Some(3000))
@@ -323,8 +324,10 @@ mod tests {
     }
 
     #[test]
-    fn pod_has_pid_limit_only_if_configured() {
-        for (pod_max_pids, expected) in [(None, ""), (Some(100), "100")] {
+    fn pod_has_pid_limit_unless_turned_off() {
+        for (pod_max_pids, expected) in
+            [(PidLimit::ShareOfNode, "1500"), (PidLimit::Fixed(100), "100"), (PidLimit::Unlimited, "")]
+        {
             let host = Tree::v2("cpu pids hugetlb");
             let settings = CgroupSettings { pod_max_pids, ..CgroupSettings::default() };
             node(&host, settings).create_pod(&pod("u", Qos::Guaranteed, 512)).unwrap();

@@ -54,7 +54,7 @@ fn identity_images_pod_and_volume_of_each_recorded_agent_are_whole() {
             check_pod_and_volume(data_dir, &expected);
         }
         let agent_dir = Paths::new(data_dir).agent_dir();
-        assert!(agent_dir.join(IDENTITY_FILE).exists());
+        assert!(agent_dir.join(IDENTITY_FILE).is_symlink());
         assert!(migrate::IDENTITY_PART_FILES.iter().all(|name| !agent_dir.join(name).exists()));
     }
 }

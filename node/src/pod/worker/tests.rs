@@ -435,6 +435,7 @@ fn context(
         max_container_restart_period: None,
         devices: Arc::new(Devices::new(Paths::new(tmp))),
         services: client.cache(),
+        signing_key: watch::Sender::new(None),
         client,
         runtime: Arc::clone(runtime) as Arc<dyn ContainerRuntime>,
         network: Arc::new(fake_network::FakeNetwork(pod_cidrs.clone())),

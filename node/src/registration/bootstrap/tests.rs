@@ -23,6 +23,25 @@ fn hints_at_missing_port() {
     }
 }
 
+/// `agent`, in a temporary data directory.
+struct AgentDir {
+    path: PathBuf,
+    _data_dir: tempfile::TempDir,
+}
+
+impl AgentDir {
+    fn create() -> AgentDir {
+        let data_dir = tempfile::tempdir().expect("a directory");
+        let path = Paths::new(data_dir.path()).agent_dir();
+        fs::create_dir(&path).expect("made");
+        AgentDir { path, _data_dir: data_dir }
+    }
+
+    fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
 fn issued(name: &str, ip: &str) -> Identity {
     let mut params = CertificateParams::new(vec!["ca".to_owned()]).expect("parameters");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -48,8 +67,22 @@ fn issued(name: &str, ip: &str) -> Identity {
 }
 
 #[test]
+fn node_keeps_its_name_with_the_key_directory_of_another() {
+    let data_dir = tempfile::tempdir().expect("a directory");
+    let dir = Paths::new(data_dir.path()).agent_dir();
+    fs::create_dir(&dir).expect("made");
+    record_name(&dir, "n1").expect("written");
+    for (name, is_kept) in [("n1", true), ("n2", false)] {
+        save(&dir, &issued(name, "192.0.2.1")).expect("saved");
+        key_files::set_aside_foreign_keys(data_dir.path()).expect("checked");
+        assert_eq!(load(&dir).expect("readable").is_some(), is_kept, "{name}");
+        assert_eq!(stored_node_name(data_dir.path()).expect("readable").as_deref(), Some("n1"));
+    }
+}
+
+#[test]
 fn reuses_stored_certificate_while_usable() {
-    let tmp = tempfile::tempdir().expect("a directory");
+    let tmp = AgentDir::create();
     assert!(load(tmp.path()).expect("readable").is_none());
     save(tmp.path(), &issued("n1", "192.0.2.1")).expect("saved");
     let mode = fs::metadata(tmp.path().join(IDENTITY_FILE)).expect("a file").permissions().mode();
@@ -121,13 +154,13 @@ fn rejoin_keeps_cluster_cidrs() {
 
 #[test]
 fn certificate_and_key_are_replaced_together() {
-    let tmp = tempfile::tempdir().expect("a directory");
+    let tmp = AgentDir::create();
     let (old, next) = (issued("n1", "192.0.2.1"), issued("n1", "192.0.2.1"));
     let key = || load(tmp.path()).expect("readable").map(|stored| (stored.certificate, stored.key));
     let cert_and_key = |identity: &Identity| Some((identity.certificate.clone(), identity.key.clone()));
     save(tmp.path(), &old).expect("saved");
     // Simulate a failed write: a directory in place of the temporary file.
-    let blocked = tmp.path().join(format!("{IDENTITY_FILE}.next"));
+    let blocked = key_files::in_dir(tmp.path(), IDENTITY_FILE).stored_path().with_extension("json.next");
     fs::create_dir(&blocked).expect("made");
     assert!(save(tmp.path(), &next).is_err());
     assert_eq!(key(), cert_and_key(&old));
@@ -138,7 +171,7 @@ fn certificate_and_key_are_replaced_together() {
 
 #[test]
 fn matches_node_ip_against_serving_certificate() {
-    let tmp = tempfile::tempdir().expect("a directory");
+    let tmp = AgentDir::create();
     let serving = issued("n1", "192.0.2.7").certificate;
     save(tmp.path(), &Identity { serving: Some(serving.clone()), ..issued("n1", "192.0.2.1") }).expect("saved");
     let stored = load(tmp.path()).expect("readable").expect("a complete identity");
@@ -206,7 +239,7 @@ async fn reports_join_outcomes() {
     let token =
         |ca: &Issuer| format!("m8s1.{}.secret", hex::encode(Sha256::digest(first_der(&ca.pem()).expect("a CA"))));
     let servers = [serve_requiring_client_cert(&ca).await, serve_requiring_client_cert(&ca).await];
-    let [tmp, new, moved, renamed] = [(); 4].map(|()| tempfile::tempdir().expect("a directory"));
+    let [tmp, new, moved, renamed] = [(); 4].map(|()| AgentDir::create());
     for dir in [&tmp, &moved] {
         save(dir.path(), &leaf(&ca, "system:node:n1")).expect("saved");
     }

@@ -5,10 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::{
-    identity::{Identity, first_der},
-    token::Token,
-};
+use super::{identity::first_der, token::Token};
 use crate::Error;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,19 +26,10 @@ pub enum JoinFailure {
     Fatal(Error),
 }
 
-/// Posts a request with the token, after verifying the server against the token's CA hash.
+/// Posts a request with the token, after verifying the server against the token's CA hash. `client_pem` is a client
+/// certificate with its key.
 pub async fn post_with_token(
-    server: &str,
-    token: &Token,
-    path: &str,
-    body: &impl Serialize,
-) -> Result<String, JoinFailure> {
-    post_verified(None, server, token, path, body).await
-}
-
-/// Like [`post_with_token`], optionally with a client certificate.
-pub(super) async fn post_verified(
-    client_identity: Option<&Identity>,
+    client_pem: Option<&[u8]>,
     server: &str,
     token: &Token,
     path: &str,
@@ -59,8 +47,8 @@ pub(super) async fn post_verified(
     }
     let root = reqwest::Certificate::from_der(&der).map_err(retryable)?;
     let mut verified = builder().tls_certs_only([root]);
-    if let Some(client_identity) = client_identity {
-        verified = verified.identity(reqwest::Identity::from_pem(&client_identity.pem()).map_err(retryable)?);
+    if let Some(client_pem) = client_pem {
+        verified = verified.identity(reqwest::Identity::from_pem(client_pem).map_err(retryable)?);
     }
     let verified = verified.build().map_err(retryable)?;
     let mut post = verified.post(format!("{server}{path}")).json(request);

@@ -46,7 +46,8 @@ pub fn observed(failure: &Failure<'_>) -> Option<Explanation> {
 
 fn misses<'f>(failure: &'f Failure<'_>) -> impl Iterator<Item = &'f str> {
     let misses = failure.index.observed(failure.pod).into_iter().flat_map(|observed| &observed.dns_misses);
-    misses.filter(|miss| failure.is_current(miss.seen)).map(|miss| miss.name.as_str())
+    // An empty name is hidden from the user.
+    misses.filter(|miss| !miss.name.is_empty() && failure.is_current(miss.seen)).map(|miss| miss.name.as_str())
 }
 
 fn configured_misses<'f>(failure: &'f Failure<'_>) -> impl Iterator<Item = &'f str> {

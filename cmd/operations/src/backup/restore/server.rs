@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use apiserver::{Snapshot, SnapshotKeys, VolumeAnnotations};
+use apiserver::{Snapshot, VolumeAnnotations};
 use host::paths::{Paths, StorageDirs};
 use node::{
     eviction,
@@ -35,7 +35,7 @@ use crate::{
 pub struct Target {
     data_dir: PathBuf,
     storage: StorageDirs,
-    mode: RestoreMode,
+    pub(super) mode: RestoreMode,
 }
 
 impl Target {
@@ -55,15 +55,24 @@ impl Target {
         Ok(Target { storage: StorageDirs { configured_dir, ..Paths::new(&data_dir).storage() }, data_dir, mode })
     }
 
-    pub fn restore(&self, source: &Source, passphrase: &Passphrase, reporter: &Reporter) -> Result<()> {
+    /// `later` has the credentials that the repository has received since the backup.
+    pub fn restore(
+        &self,
+        source: &Source,
+        later: Vec<Snapshot>,
+        passphrase: &Passphrase,
+        reporter: &Reporter,
+    ) -> Result<()> {
         let archive = source.reader.open(Path::new(SNAPSHOT_FILE))?;
         let action = "cannot read the store";
         if self.mode.keys_only {
-            let saved = reporter.during("reading the store", || SnapshotKeys::read(archive)).context(action)?;
-            return keys::restore(&self.data_dir, &saved, self.mode.force, reporter);
+            let saved = reporter.during("reading the store", || Snapshot::read_credentials(archive)).context(action)?;
+            let later = later.iter().filter(|it| it.is_of_same_cluster(&saved));
+            let newest = later.chain([&saved]).max_by_key(|it| it.trust_version().ok()).unwrap_or(&saved);
+            return keys::restore(&self.data_dir, &newest.keys, self.mode.force, reporter);
         }
         let read = || reporter.during("reading the store", || Snapshot::read(archive)).context(action);
-        let restore = Restore::prepare(&self.data_dir, read, self.mode, reporter)?;
+        let restore = Restore::prepare(&self.data_dir, read, |_| Ok(later), self.mode, reporter)?;
         reporter.record_change();
         if !self.mode.in_place {
             return self.restore_with_volumes(source, restore, passphrase, reporter);

@@ -65,10 +65,11 @@ impl Job {
         }
     }
 
-    pub(super) async fn run(self, server: &LocalServer, keep: Retention) -> Result<Saved> {
+    /// An extra run follows a change of the credentials.
+    pub(super) async fn run(self, server: &LocalServer, keep: Retention, is_extra: bool) -> Result<Saved> {
         match self {
             Job::Backup(config) => back_up(*config, server, keep).await,
-            Job::S3Snapshot(destination) => upload_snapshot(*destination, server, keep.last).await,
+            Job::S3Snapshot(destination) => upload_snapshot(*destination, server, keep.last, is_extra).await,
         }
     }
 }
@@ -112,7 +113,7 @@ fn volume_note(heading: &str, volumes: &[String]) -> String {
     }
 }
 
-async fn upload_snapshot(destination: Destination, server: &LocalServer, keep: usize) -> Result<Saved> {
+async fn upload_snapshot(destination: Destination, server: &LocalServer, keep: usize, is_extra: bool) -> Result<Saved> {
     let namespace = server.client.get::<Namespace>("", "kube-system").await?;
     let cluster = namespace.metadata.uid.context("the namespace kube-system has no UID")?;
     // A restored copy must not expire its original's snapshots.
@@ -121,8 +122,9 @@ async fn upload_snapshot(destination: Destination, server: &LocalServer, keep: u
         None => cluster,
     };
     let snapshot = server.snapshots.stream().await.map_err(|status| Error::message(status.message))?;
+    let data_dir = server.data_dir.clone();
     on_thread(move || {
-        let file = destination.upload(&cluster, snapshot)?;
+        let file = destination.upload(&data_dir, &cluster, snapshot, is_extra)?;
         Ok(Saved {
             message: format!("Saved {}", file.url()),
             missing_volumes: 0,

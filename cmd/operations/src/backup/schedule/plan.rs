@@ -38,6 +38,12 @@ pub fn next_step(status: &BackupStatus, interval: i64, now: i64) -> Step {
     if is_due { Step::Start } else { Step::Wait }
 }
 
+/// Whether the last snapshot in S3 lacks a change of the credentials. After a failure, the retry brings it.
+pub fn is_extra_snapshot_due(status: &BackupStatus, credentials_revision: u64) -> bool {
+    let is_idle = status.holder.is_empty() && status.failures == 0 && status.last_success != 0;
+    is_idle && credentials_revision > status.snapshot_revision
+}
+
 /// What a server has of a repository that is a directory.
 #[derive(Clone, Copy, Debug)]
 pub enum Reach {
@@ -158,6 +164,17 @@ mod tests {
             assert_eq!(BackupStatus::parse(&annotations), status);
             assert_eq!(next_step(&status, DAY, THEN + elapsed), step, "{status:?} {elapsed}");
         }
+    }
+
+    #[test]
+    fn snapshot_is_due_once_after_a_change_of_the_credentials() {
+        let mut annotations = BTreeMap::new();
+        BackupStatus { last_success: THEN, snapshot_revision: 70, ..BackupStatus::default() }.write(&mut annotations);
+        let status = BackupStatus::parse(&annotations);
+        assert!(!is_extra_snapshot_due(&status, 70));
+        assert!(is_extra_snapshot_due(&status, 71));
+        assert!(!is_extra_snapshot_due(&BackupStatus { holder: "a".into(), ..status.clone() }, 71));
+        assert!(!is_extra_snapshot_due(&failed(status, THEN, "down".into()), 71));
     }
 
     #[test]

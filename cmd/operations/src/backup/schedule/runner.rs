@@ -18,13 +18,16 @@ use utils::spawn_blocking;
 
 use super::{
     Schedule,
-    job::{LocalServer, Saved, on_thread},
+    job::{Job, LocalServer, Saved, on_thread},
     local_times::LocalTimes,
     now,
     plan::{self, Reach, Step},
     rehearsal::Rehearsal,
 };
-use crate::attempts::{Attempt, Attempts};
+use crate::{
+    attempts::{Attempt, Attempts},
+    snapshot::schedule::credentials_changed,
+};
 
 const COMPONENT: &str = "backup-scheduler";
 /// Also the time that nodes get to reconnect after the server starts.
@@ -90,12 +93,15 @@ impl Runner {
 
     async fn reconcile(&self) -> client::Result<()> {
         let (object, status) = self.read().await?;
+        let lacks_credentials = self.is_extra_snapshot_due(&status).await;
         let (interval_seconds, started) = (i64::from(self.schedule.interval_seconds), now());
         let is_interval_new = status.interval_seconds != interval_seconds;
         let enabled_at = if status.enabled_at == 0 { started } else { status.enabled_at };
         let status = BackupStatus { interval_seconds, enabled_at, ..status };
         let local = self.local_times.lock().status().clone();
         let step = plan::next_step(&local, self.schedule.delay(&local), started);
+        let is_extra = step == Step::Wait && lacks_credentials;
+        let step = if is_extra { Step::Start } else { step };
         let Schedule { rehearsal_seconds, .. } = self.schedule;
         match step {
             Step::Wait if is_interval_new => self.write(object, status).await.map(drop),
@@ -107,6 +113,7 @@ impl Runner {
             }
             // Another server may take the run.
             Step::Start if self.is_delayed(&self.attempts).await => Ok(()),
+            Step::Start if self.is_snapshot() && self.server.snapshots.is_rotating_credentials() => Ok(()),
             Step::Start if self.defers(&status).await => Ok(()),
             Step::Start => {
                 let holder = format!("{:016x}", fastrand::u64(..));
@@ -117,15 +124,23 @@ impl Runner {
                     if rehearsal_seconds == 0 { String::new() } else { status.rehearsal_error.clone() };
                 let claimed = BackupStatus { holder: holder.clone(), renewed_at: started, rehearsal_error, ..status };
                 let object = self.write(object, claimed).await?;
-                self.run_job(&object, &holder, started, rehearses).await
+                self.run_job(&object, &holder, started, rehearses, is_extra).await
             }
         }
     }
 
-    async fn run_job(&self, object: &ConfigMap, holder: &str, started: i64, rehearses: bool) -> client::Result<()> {
+    async fn run_job(
+        &self,
+        object: &ConfigMap,
+        holder: &str,
+        started: i64,
+        rehearses: bool,
+        is_extra: bool,
+    ) -> client::Result<()> {
+        let snapshot_revision = if self.is_snapshot() { self.server.snapshots.revision() } else { 0 };
         let attempt = begin(&self.attempts).await;
         let mut result = tokio::select! {
-            result = self.schedule.job.clone().run(&self.server, self.schedule.keep) => result,
+            result = self.schedule.job.clone().run(&self.server, self.schedule.keep, is_extra) => result,
             () = self.renew_until_lost(holder) => return Ok(()),
         };
         finish(attempt, result.is_ok()).await;
@@ -134,8 +149,12 @@ impl Runner {
         let error = self.report(object, result);
         // The clock may have been set back during the run.
         let started = started.min(now());
-        let finish = |status| match missing_volumes {
-            Some(0) => plan::succeeded(status, started, error.clone()),
+        let finish = |status: BackupStatus| match missing_volumes {
+            Some(0) => {
+                // An extra snapshot does not delay the next regular one.
+                let started = if is_extra { status.last_success } else { started };
+                BackupStatus { snapshot_revision, ..plan::succeeded(status, started, error.clone()) }
+            }
             Some(count) => plan::incomplete(status, started, now(), count, error.clone()),
             None => plan::failed(status, now(), error.clone()),
         };
@@ -151,6 +170,20 @@ impl Runner {
             self.rehearsal_due.notify_one();
         }
         Ok(())
+    }
+
+    fn is_snapshot(&self) -> bool {
+        matches!(self.schedule.job, Job::S3Snapshot(_))
+    }
+
+    /// Waits for a burst of changes to end.
+    async fn is_extra_snapshot_due(&self, status: &BackupStatus) -> bool {
+        let snapshots = &self.server.snapshots;
+        let is_due = self.is_snapshot() && plan::is_extra_snapshot_due(status, snapshots.credentials_revision());
+        if is_due {
+            credentials_changed(snapshots, status.snapshot_revision).await;
+        }
+        is_due
     }
 
     async fn run_rehearsals(&self) {

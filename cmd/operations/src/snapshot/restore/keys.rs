@@ -2,29 +2,24 @@
 //!
 //! Invariant: no existing file is overwritten.
 
-use std::{
-    fs,
-    io::ErrorKind,
-    path::{Path, PathBuf},
-};
+use std::{fs, io::ErrorKind, path::Path};
 
-use apiserver::{SnapshotKeys, WrappedKeys, create_private_dir};
+use apiserver::{SnapshotKeys, WrappedKeys, carry_over, create_private_dir, shared_file_path, write_shared_file};
 use node::registration::bootstrap::ca_hash;
 use reporting::{Context, Reporter, Result, bail, ensure};
-use utils::AtomicFile;
 
 /// The file that identifies a cluster.
 pub const CA: &str = "tls/ca.crt";
-const SERVER_TOKEN: &str = "server-token";
 /// What a CA rotation replaces. A restore keeps the newer files, because the nodes trust only the newer CA.
-const ROTATED_FILES: [&str; 3] = [CA, "tls/ca.key", SERVER_TOKEN];
-/// This file may always differ from the snapshot's copy, because the token may have been rotated since. If the
-/// restored store records a rotation, the server overwrites this file at startup.
-const JOIN_TOKEN: &str = "token";
+const CA_FILES: [&str; 2] = [CA, "tls/ca.key"];
+/// These may always differ from the snapshot's, because they may have been rotated since.
+const TOKENS: [&str; 2] = ["token", "server-token"];
+/// What `minik8s rotate-credentials` replaces besides.
+const ENCRYPTION_KEY: &str = "tls/encryption.key";
 
 #[derive(Default)]
 pub struct Comparison {
-    pub missing: Vec<(PathBuf, Vec<u8>)>,
+    missing: Vec<(&'static str, Vec<u8>)>,
     /// The files that differ without a known reason.
     differing: Vec<&'static str>,
     /// Whether a file shows that both are of one cluster.
@@ -41,11 +36,16 @@ pub fn restore(data_dir: &Path, snapshot: &SnapshotKeys, force: bool, reporter: 
     );
     let state = store::ClosedStore::lock(&config).and_then(|store| store.state()).ok();
     let opens_store = state.and_then(|state| snapshot.has_key_of(&WrappedKeys::of(&state)));
-    ensure!(opens_store != Some(false), another_cluster(data_dir));
-    let mut comparison = Comparison::of(data_dir, snapshot)?;
-    if opens_store == Some(true) {
-        // After a CA rotation, the server takes the newer CA from its store.
-        comparison.differing.retain(|name| *name != SERVER_TOKEN);
+    let comparison = Comparison::of(data_dir, snapshot)?;
+    if comparison.missing.iter().any(|(name, _)| *name == ENCRYPTION_KEY) {
+        let former_keys = apiserver::encryption_keys(data_dir)?;
+        let is_former = former_keys.iter().any(|key| Some(key.as_slice()) == snapshot.file(ENCRYPTION_KEY));
+        ensure!(
+            opens_store.unwrap_or(!is_former),
+            "the snapshot is of another cluster than {}, or older than its last `minik8s rotate-credentials`: its \
+             encryption key does not open the store. Use a later snapshot of this cluster, or correct --data-dir",
+            data_dir.display()
+        );
     }
     comparison.check(data_dir, opens_store)?;
     ensure!(
@@ -55,9 +55,9 @@ pub fn restore(data_dir: &Path, snapshot: &SnapshotKeys, force: bool, reporter: 
         data_dir.display()
     );
     comparison.write_missing(data_dir)?;
-    for (path, _) in &comparison.missing {
+    for (name, _) in &comparison.missing {
         reporter.record_change();
-        reporter.info(format!("restored {}", path.display()));
+        reporter.info(format!("restored {}", shared_file_path(data_dir, name).display()));
     }
     if comparison.missing.is_empty() {
         reporter.info("no key or token is missing");
@@ -70,14 +70,20 @@ impl Comparison {
     pub fn of(data_dir: &Path, snapshot: &SnapshotKeys) -> Result<Comparison> {
         let ca = snapshot.file(CA).and_then(|pem| ca_hash(&String::from_utf8_lossy(pem)));
         let predates_rotation = apiserver::former_ca_hashes(data_dir)?.into_iter().any(|former| Some(former) == ca);
+        let has_rotated_credentials = carry_over::has_rotated_credentials(data_dir)?;
+        let may_differ = |name: &'static str| {
+            TOKENS.contains(&name)
+                || (predates_rotation && CA_FILES.contains(&name))
+                || (has_rotated_credentials && name == ENCRYPTION_KEY)
+        };
         let mut comparison = Comparison::default();
         for (name, content) in &snapshot.files {
-            let path = data_dir.join(name);
+            let path = shared_file_path(data_dir, name);
             match fs::read(&path) {
                 Ok(current) if current == *content => comparison.has_equal_file = true,
-                Ok(_) if *name == JOIN_TOKEN || (predates_rotation && ROTATED_FILES.contains(name)) => {}
+                Ok(_) if may_differ(name) => {}
                 Ok(_) => comparison.differing.push(name),
-                Err(error) if error.kind() == ErrorKind::NotFound => comparison.missing.push((path, content.clone())),
+                Err(error) if error.kind() == ErrorKind::NotFound => comparison.missing.push((*name, content.clone())),
                 Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
             }
         }
@@ -101,8 +107,8 @@ impl Comparison {
 
     pub fn write_missing(&self, data_dir: &Path) -> Result<()> {
         create_private_dir(&data_dir.join("tls"))?;
-        for (path, content) in &self.missing {
-            AtomicFile::new(path).write(content).with_context(|| format!("write {}", path.display()))?;
+        for (name, content) in &self.missing {
+            write_shared_file(data_dir, name, content)?;
         }
         Ok(())
     }
@@ -121,17 +127,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_join_token_may_differ() {
+    fn only_the_join_tokens_may_differ() {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("tls")).unwrap();
         for (name, opens_store, expected) in [
             (CA, None, "another cluster"),
             (CA, Some(true), "differs"),
             ("tls/ca.key", None, "differs"),
-            (JOIN_TOKEN, None, "accepted"),
-            (JOIN_TOKEN, Some(false), "another cluster"),
+            (ENCRYPTION_KEY, None, "differs"),
+            ("token", None, "accepted"),
+            ("server-token", None, "accepted"),
+            ("token", Some(false), "another cluster"),
         ] {
-            fs::write(root.path().join(name), "current").unwrap();
+            fs::write(shared_file_path(root.path(), name), "current").unwrap();
             let snapshot = SnapshotKeys { files: vec![(name, b"saved".to_vec())] };
             let checked = Comparison::of(root.path(), &snapshot).unwrap().check(root.path(), opens_store);
             let outcome = checked.map_or_else(|error| error.to_string(), |()| "accepted".to_owned());

@@ -1,7 +1,6 @@
 //! Reads k3d's `Simple` config. Its servers are the first nodes, and its agents follow.
 
 use std::{
-    net::Ipv4Addr,
     ops::RangeInclusive,
     path::{Component, Path, PathBuf},
 };
@@ -94,7 +93,7 @@ impl File<'_, '_> {
     fn read_api(&mut self, api: &Field) -> Result<(), Problem> {
         api.expect_keys(&["host", "hostIP", "hostPort"])?;
         self.cluster.ignore(&api.get("host"), "the kubeconfig has an address of this machine");
-        self.cluster.set_api_listener(&api.get("hostIP"), &api.get("hostPort"), Ipv4Addr::UNSPECIFIED.into())
+        self.cluster.set_api_listener(&api.get("hostIP"), &api.get("hostPort"))
     }
 
     fn read_ports(&mut self, list: &Field) -> Result<(), Problem> {

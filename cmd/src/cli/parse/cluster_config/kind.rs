@@ -1,7 +1,5 @@
 //! Reads kind's `Cluster`.
 
-use std::net::Ipv4Addr;
-
 use node::dev::HostMount;
 
 use super::{
@@ -159,6 +157,5 @@ fn read_networking(cluster: &mut Cluster, networking: &Field) -> Result<(), Prob
             "ignored: pods get the machine's search domains, or those in --resolv-conf",
         );
     }
-    let default = Ipv4Addr::LOCALHOST.into();
-    cluster.set_api_listener(&networking.get("apiServerAddress"), &networking.get("apiServerPort"), default)
+    cluster.set_api_listener(&networking.get("apiServerAddress"), &networking.get("apiServerPort"))
 }

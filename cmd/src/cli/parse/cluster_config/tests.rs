@@ -297,11 +297,12 @@ fn patch_of_a_worker_does_not_configure_the_api_server() {
 }
 
 #[test]
-fn api_server_of_root_is_at_localhost_or_said_to_be_exposed() {
+fn api_server_of_root_is_at_localhost_unless_the_file_has_an_address() {
     let table: &[(&str, &[&str])] = &[
-        ("networking: {apiServerAddress: 127.0.0.1}", &["API Some(127.0.0.1)", "cannot reach it"]),
-        ("networking: {apiServerPort: 7000}", &["--bind 0.0.0.0:7000;", "the API server is exposed"]),
-        ("nodes: [{}, {role: worker}]", &["API None", "the API server is exposed"]),
+        ("networking: {ipFamily: ipv6, apiServerAddress: 127.0.0.1}", &["API None"]),
+        ("networking: {apiServerAddress: 127.0.0.1}\nnodes: [{}, {role: worker}]", &["API None"]),
+        ("networking: {apiServerPort: 7000}", &["--bind 127.0.0.1:7000;"]),
+        ("networking: {apiServerAddress: 0.0.0.0}", &["API Some(0.0.0.0)"]),
     ];
     if !is_rootless() {
         assert_translates(KIND, table);
