@@ -23,10 +23,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 const FIRST_DELAY: Duration = Duration::from_secs(300);
 /// With a short interval, the first snapshot comes after this fraction of it.
 const FIRST_DELAY_DIVISOR: u32 = 10;
-/// How often the credentials are compared, and how long a change must be the last.
-const SETTLE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the credentials are compared, and how long a change must be the last. The steps of a CA rotation follow
+/// each other sooner, so the servers are not busy with snapshots while they reconnect.
+const SETTLE_INTERVAL: Duration = Duration::from_secs(10);
 /// Keeps continuous changes from delaying their snapshot for more than a minute.
-const MAX_SETTLE_INTERVALS: u32 = 12;
+const MAX_SETTLE_INTERVALS: u32 = 6;
 
 /// The settings for scheduled snapshots.
 #[derive(Debug, Clone)]
